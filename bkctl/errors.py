@@ -17,6 +17,7 @@ All of them derive from `BkctlError`. The exit codes are those of the command li
     │   ├── NoClusterError               there is no cluster at the ledgers root         (exit 3)
     │   ├── MetadataMigrationError       Pulsar is migrating or has migrated the store   (exit 4)
     │   │   └── MetadataMigratingError   a migration is running; retry when it has ended
+    │   ├── WrongClusterError            the address leads to another cluster            (exit 4)
     │   ├── UnsupportedByStoreError      this kind of store cannot do what was asked     (exit 4)
     │   └── NoNodeError · NodeExistsError · BadVersionError · NotEmptyError
     └── BookKeeperError              a BookKeeper client return code; see `code`
@@ -141,6 +142,10 @@ class MetadataMigrationError(MetadataStoreError, RefusedError):
 
 class MetadataMigratingError(MetadataMigrationError, MetadataUnreachableError):
     """A write was not sent, because a migration is running. Callers wait for its end as for an outage."""
+
+
+class WrongClusterError(MetadataStoreError, RefusedError):
+    """A context, client, plan or namespace belongs to another cluster than the one that was reached."""
 
 
 class UnsupportedByStoreError(MetadataStoreError, RefusedError):

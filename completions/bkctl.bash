@@ -85,7 +85,7 @@ _bkctl_node() { # PATH: sets verbs, options (NAME=VALUES where they take one) an
     ' log lag') options='--max= --namespace= --no-headers --query= -w --watch --refresh= -h --help' places='@streams...' ;;
     ' log subscribers') options='--set= --forget= --namespace= --dry-run --no-headers --query= -h --help' places='@streams' ;;
     ' log verify') options='--namespace= --no-headers --query= -h --help' places='@streams' ;;
-    ' log bind') options='--dry-run --no-headers --query= -h --help' places='-' ;;
+    ' log bind') options='--servers= --force --dry-run --no-headers --query= -h --help' places='-' ;;
     ' log create') options='--namespace= --dry-run --no-headers --query= -h --help' places='@streams...' ;;
     ' log list') options='--names --namespace= --no-headers --query= -w --watch --refresh= -h --help' places='-' ;;
     ' log show') options='--namespace= --no-headers --query= -h --help' places='@streams' ;;
@@ -192,10 +192,11 @@ _bkctl_node() { # PATH: sets verbs, options (NAME=VALUES where they take one) an
     ' cookie delete') options='--dry-run --no-headers --query= -h --help' places='@bookies' ;;
     ' cookie generate') options='-c=@files --conf=@files -p= --port= -j=@directories --journal=@directories -l=@directories --ledgers=@directories -i=@directories --index=@directories --bookie-id= --advertised-address= --set= --instance-id= --to=@files -h --help' ;;
     ' cookie rename') options='-c=@files --conf=@files --dry-run --no-headers --query= -h --help' places='- -' ;;
-    ' context') verbs='list use add set show rm' aliases='ls=list describe=show get=show info=show inspect=show delete=rm remove=rm del=rm create=add new=add' options='-h --help' ;;
+    ' context') verbs='list use add accept set show rm' aliases='ls=list describe=show get=show info=show inspect=show delete=rm remove=rm del=rm create=add new=add' options='-h --help' ;;
     ' context list') options='--no-headers --query= -w --watch --refresh= -h --help' ;;
     ' context use') options='--dry-run -h --help' places='@contexts' ;;
     ' context add') options='--protect --client-conf=@files --ca=@files --cert=@files --key=@files --use --replace --dry-run -h --help' places='@contexts -' ;;
+    ' context accept') options='--dry-run -h --help' places='@contexts -' ;;
     ' context set') options='--dry-run -h --help' places='@contexts -...' ;;
     ' context show') options='--no-headers --query= -h --help' places='@contexts' ;;
     ' context rm') options='--dry-run -h --help' places='@contexts...' ;;

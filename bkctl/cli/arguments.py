@@ -11,7 +11,6 @@ from typing import TYPE_CHECKING, Annotated, BinaryIO, NamedTuple
 
 import typer
 
-from bkctl.cli.id_lists import read_list_lines
 from bkctl.cli.option_warnings import warn_ambiguous
 from bkctl.cli.standard_input import STDIN, claim_stdin
 from bkctl.errors import BadInputError
@@ -149,6 +148,8 @@ def _unquoted(word: str) -> str:
 
 def _words_on_stdin() -> list[str]:
     """Read ledger ids or node paths, without quotes and `#` comments. Raises BadInputError."""
+    from bkctl.cli.id_lists import read_list_lines
+
     found = []
     for number, line in enumerate(read_list_lines("ledger ids"), 1):
         try:

@@ -1,6 +1,7 @@
 """Runs one `bkctl` command line, and turns errors into a one-line message and an exit code."""
 
 import errno
+import os
 import re
 import sys
 from collections.abc import Sequence
@@ -8,12 +9,11 @@ from typing import TYPE_CHECKING
 
 import click
 
-from bkctl.cli.apache_script import hint_for
 from bkctl.cli.app import root_command
 from bkctl.cli.exit_codes import ExitCode, exit_code_of, java_shell_code
 from bkctl.cli.next_steps import next_step
 from bkctl.cli.option_warnings import warn_ambiguous
-from bkctl.cli.options import GlobalOptions
+from bkctl.cli.options import READ_ONLY_VARIABLE, GlobalOptions
 from bkctl.cli.standard_streams import discard_output
 from bkctl.errors import BkctlError
 from bkctl.filters.quantities import duration_warnings
@@ -26,6 +26,7 @@ if TYPE_CHECKING:
 def run_command_line(arguments: Sequence[str], inherited: "Selection | None" = None) -> int:
     """Run a command line, given without the program name, and return its exit code."""
     options = GlobalOptions(arguments=tuple(arguments), inherited=inherited)
+    options.read_only = os.environ.get(READ_ONLY_VARIABLE) == "1"
     code = _run(arguments, options)
     return java_shell_code(code, options.java_failure) if options.java_exit else code
 
@@ -36,6 +37,8 @@ def _run(arguments: Sequence[str], options: GlobalOptions) -> int:
         sys.stdout.flush()
         return code
     except click.ClickException as error:
+        from bkctl.cli.apache_script import hint_for
+
         message = hint_for(arguments) or _usage_message(error)
         return _report(message, ExitCode.USAGE, type(error).__name__, options)
     except BrokenPipeError:

@@ -79,10 +79,14 @@ def require_changes_allowed() -> None:
 
 
 def require_target_writable() -> None:
-    """Raise RefusedError if the cluster that the command has selected is read-only."""
-    target = global_options().target
+    """Raise RefusedError if the cluster that the command has selected is read-only, or is another one."""
+    options = global_options()
+    target = options.target
     if target is not None and target.read_only:
         raise RefusedError(f"cluster '{target.label}' is read-only here; nothing was changed")
+    options.changes_cluster = True
+    if options.repeat_check is not None:  # otherwise the first session checks the instance id
+        options.repeat_check()
 
 
 def name_cluster() -> None:

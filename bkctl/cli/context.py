@@ -41,7 +41,7 @@ def resolve_context(options: GlobalOptions) -> Context:
         BadInputError: No cluster is specified.
         click.UsageError: The command makes changes, and the cluster only replaces one whose selection failed.
     """
-    key = options.metadata_uri, options.context, options.bookie_conf
+    key = _selecting_options(options)
     if key not in options.resolved:
         options.resolved[key] = _checked(select_context(*key, inherited_selection(options)), options)
     context = options.resolved[key]
@@ -62,6 +62,20 @@ def use_configured_uri(options: GlobalOptions, uri: str) -> Context:
     """Declare that the command works on the cluster that a bookie's settings name, and return it."""
     options.target = context_of_uri(uri, inherited_selection(options))
     return options.target
+
+
+def select_configured_uri(options: GlobalOptions, uri: str) -> None:
+    """Select a bookie's cluster like -u, but with the protection and the instance id of its context."""
+    configured = use_configured_uri(options, uri)
+    options.metadata_uri = uri
+    options.read_only |= configured.read_only
+    resolve_context(options)
+    key = _selecting_options(options)
+    options.resolved[key] = replace(options.resolved[key], pin=configured.pin)
+
+
+def _selecting_options(options: GlobalOptions) -> tuple[str | None, str | None, Path | None]:
+    return options.metadata_uri, options.context, options.bookie_conf
 
 
 def _checked(context: Context, options: GlobalOptions) -> Context:

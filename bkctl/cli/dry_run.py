@@ -79,11 +79,19 @@ def check_cluster(uri: str) -> None:
         run_on_store(uri, lambda store: store.registration.writable())
 
 
+def require_files_writable(directories: "BookieDirectories") -> None:
+    """Raise RefusedError with --read-only, or if the files belong to a protected cluster."""
+    from bkctl.cli.cluster_check import require_unprotected_directories
+
+    require_changes_allowed()
+    require_unprotected_directories(directories.all_directories())
+
+
 def check_offline_change(directories: "BookieDirectories", *, allow_offline: bool = False) -> None:
     """Fail a dry run if a bookie's files may not be changed now, for example because it is running."""
     from bkctl.offline.repair.preconditions import require_unused
 
     if is_dry_run():
         with precondition():
-            require_changes_allowed()
+            require_files_writable(directories)
             require_unused(directories, allow_offline=allow_offline)

@@ -88,13 +88,20 @@ def termination_signals() -> list[signal.Signals]:
     return [signal.SIGTERM] if hangup_ignored else [signal.SIGTERM, signal.SIGHUP]
 
 
-def store_use_of(options: GlobalOptions) -> contextlib.AbstractContextManager[None]:
-    """Declare the command's intended use to the metadata stores that are opened inside this block."""
+@contextlib.contextmanager
+def store_use_of(options: GlobalOptions) -> Iterator[None]:
+    """Declare the command's cluster and intended use to the metadata stores that this block opens."""
+    from bkctl.cli.cluster_check import command_check
+    from bkctl.metadata.identity import cluster_checks
     from bkctl.metadata.migration_guard import StoreUse, store_use
 
-    if options.read_migrated:
-        return store_use(StoreUse.READ_MIGRATED)
-    return store_use(lambda: StoreUse.CHANGE if options.changes_metadata else StoreUse.ANY)
+    def use() -> StoreUse:
+        if options.read_migrated:
+            return StoreUse.READ_MIGRATED
+        return StoreUse.CHANGE if options.changes_metadata else StoreUse.ANY
+
+    with store_use(use), cluster_checks(lambda uri: command_check(options, uri)):
+        yield
 
 
 async def _bounded(coroutine: Coroutine[Any, Any, T], options: GlobalOptions) -> T:

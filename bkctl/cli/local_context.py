@@ -6,10 +6,17 @@ from dataclasses import replace
 
 from bkctl.cli import confirm
 from bkctl.cli.options import global_options
-from bkctl.config.contexts import Context, Contexts, edit_contexts, read_contexts, selection_of_parent
+from bkctl.config.contexts import (
+    Context,
+    Contexts,
+    accept_cluster,
+    edit_contexts,
+    read_contexts,
+    selection_of_parent,
+)
+from bkctl.config.instances import Replacement, known_cluster, record_replacement
 from bkctl.errors import BkctlError, ConflictError, MetadataUnreachableError, NotFoundError
 from bkctl.localcluster.state import ClusterState, directory_of, read_state
-from bkctl.localcluster.tls import client_conf
 
 
 def enter_context(uri: str) -> tuple[str, tuple[str, ...]]:
@@ -17,6 +24,8 @@ def enter_context(uri: str) -> tuple[str, tuple[str, ...]]:
 
     Raises ConflictError if the name given with -C belongs to another cluster.
     """
+    from bkctl.localcluster.tls import client_conf
+
     wanted = global_options().context
     with edit_contexts() as contexts:
         names = [wanted] if wanted else ["local", *(f"local-{number}" for number in range(2, 1000))]
@@ -30,6 +39,16 @@ def enter_context(uri: str) -> tuple[str, tuple[str, ...]]:
                 contexts.current = name
                 return name, way_back
     raise ConflictError(f"context '{wanted}' names another cluster; choose another -C NAME")
+
+
+def adopt_local_cluster(uri: str, instance_id: str) -> None:
+    """Tie the contexts of a local store to the cluster that bkctl has just started in it."""
+    for context in read_contexts().by_name.values():
+        if context.metadata_uri == uri:
+            known = known_cluster(context.name, uri)
+            if known.metadata_uri == uri and known.instance_id not in ("", instance_id):
+                record_replacement(known.instance_id, Replacement(uri, instance_id))  # for open shells
+            accept_cluster(context.name, uri, instance_id)
 
 
 def leave_context(state: ClusterState) -> None:

@@ -60,7 +60,7 @@ def _ignored_options(context: click.Context, command: str, traits: Traits) -> di
             ignored[option] = f"on '{command}', which {reason}"
     if "conf" in context.params and not traits.cluster:  # the command's own -c receives the value
         ignored.pop("--conf", None)
-    if "--protect" in given_options():  # after the command's name, --read-only is its other spelling
+    if command == "context add":  # there, --read-only is another spelling of --protect
         ignored.pop("--read-only", None)
     if is_dry_run() and not traits.rows:  # the plan has all formats
         ignored.pop("--output", None)

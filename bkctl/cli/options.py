@@ -23,6 +23,7 @@ _SHARED = "Global options"
 _ROWS = "Output"
 INHERITED = "--inherited"  # ends the options that a shell or a parent process passes to every command
 COMMON_PANELS = (_ROWS, _SHARED)  # of the help, in their order
+READ_ONLY_VARIABLE = "BKCTL_READ_ONLY"  # a read-only shell sets it to 1 for its external commands
 
 
 class Output(enum.StrEnum):
@@ -71,6 +72,10 @@ class GlobalOptions:
     inherited: "Selection | None" = None  # the cluster of the shell that runs this command
     resolved: "dict[object, Context]" = dataclasses.field(default_factory=dict)  # see `resolve_context`
     target: "Context | None" = None  # the cluster that prompts name
+    changes_cluster: bool = False  # the command has declared a change of `target`
+    rejects_other_cluster: bool = False  # set by a reading command whose warning would not be seen
+    reached: str = ""  # the instance id that a session has found at `target`
+    repeat_check: Callable[[], None] | None = None  # checks that id again; see `cli.cluster_check`
 
     @property
     def machine_readable_errors(self) -> bool:

@@ -156,11 +156,12 @@ class BookKeeper:
         Raises:
             BadInputError: The URI or a setting is invalid.
             NotFoundError: The context does not exist.
+            WrongClusterError: The cluster is not that of the context, or of the setting `instance_id`.
             NoClusterError: The metadata store has no cluster at the given root.
             MetadataUnreachableError: The metadata store is unavailable.
         """
-        metadata_uri, parsed, read_only = select_cluster(metadata_uri, context, **settings)
-        store = await open_store(metadata_uri, parsed)
+        metadata_uri, parsed, read_only, check = select_cluster(metadata_uri, context, **settings)
+        store = await open_store(metadata_uri, parsed, check=check)
         try:
             client = cls.over(store, parsed)
         except BadInputError:

@@ -14,7 +14,10 @@ from contextlib import asynccontextmanager
 from dataclasses import fields
 from typing import TYPE_CHECKING, Any, Unpack
 
+from bkctl.config.contexts import select_context
 from bkctl.errors import BadInputError
+from bkctl.formats import service_uri
+from bkctl.metadata.identity import ClusterCheck, IdentityGuard, check_for, identify
 from bkctl.metadata.store import SESSION_TIMEOUT_MS, MetadataStore, make_tree
 from bkctl.security.credentials import has_store_settings, process_access
 
@@ -99,8 +102,8 @@ def settings_from_file(path: str, **options: "Unpack[ClientOptions]") -> "Client
 
 def select_cluster(
     uri: str, context: str, /, **options: "Unpack[ClientOptions]"
-) -> "tuple[str, ClientSettings, bool]":
-    """Return the URI and the settings for a URI or a context's name, and whether changes are forbidden.
+) -> "tuple[str, ClientSettings, bool, ClusterCheck | None]":
+    """Return the URI, the settings, whether changes are forbidden, and the check of a context's cluster.
 
     Raises:
         BadInputError: Both or neither are given, or an option or the context's client file is invalid.
@@ -109,13 +112,11 @@ def select_cluster(
     if bool(uri) == bool(context):
         raise BadInputError("give either a metadata URI or the name of a context")
     if uri:
-        return uri, client_settings(**options), False
-    from bkctl.config.contexts import select_context
-
+        return uri, client_settings(**options), False, None
     cluster = select_context(None, context)
     file = cluster.client_conf
     settings = settings_from_file(file, **options) if file else client_settings(**options)
-    return cluster.metadata_uri, settings, cluster.read_only
+    return cluster.metadata_uri, settings, cluster.read_only, ClusterCheck(cluster)
 
 
 def _with_placement(conf: "AccessSettings | None", /, **options: "Unpack[ClientOptions]") -> "ClientSettings":
@@ -168,15 +169,48 @@ def _placement(settings: "AccessSettings") -> dict[str, Any]:
 
 
 def new_tree(
-    uri: "ServiceUri", settings: "ClientSettings | None" = None, *, create: bool = False
-) -> "MetadataTree":
+    uri: "ServiceUri",
+    settings: "ClientSettings | None" = None,
+    *,
+    create: bool = False,
+    check: ClusterCheck | None = None,
+) -> IdentityGuard:
     """Return the unopened tree of a metadata store, which need not contain a cluster.
 
     It authenticates as `settings` specify, or otherwise as this process. With `create`, SQLite creates
-    its file.
+    its file. The cluster must pass `check`, or by default that of the running command.
     """
+    return guard_identity(unchecked_tree(uri, settings, create=create), uri, settings, check)
+
+
+def unchecked_tree(
+    uri: "ServiceUri", settings: "ClientSettings | None" = None, *, create: bool = False
+) -> "MetadataTree":
+    """Return a tree like `new_tree`, for a caller that does not know the cluster yet."""
     timeout_ms = SESSION_TIMEOUT_MS if settings is None else settings.session_timeout_ms
     return make_tree(uri, create=create, session_timeout_ms=timeout_ms, access=_access(settings))
+
+
+def guard_identity(
+    tree: "MetadataTree",
+    uri: "ServiceUri",
+    settings: "ClientSettings | None",
+    check: ClusterCheck | None = None,
+) -> IdentityGuard:
+    """Wrap a tree so that it reaches only the intended cluster. The arguments are those of `new_tree`."""
+    required = "" if settings is None else settings.instance_id
+    return IdentityGuard(tree, uri, check or check_for(uri.text), required)
+
+
+async def fetch_instance_id(uri: str, settings: "ClientSettings | None" = None) -> str | None:
+    """Return the id of whichever cluster a URI leads to, or None. Raises MetadataStoreError."""
+    parsed = service_uri.parse(uri)
+    tree = unchecked_tree(parsed, settings)
+    try:
+        await tree.open()
+        return await identify(tree, parsed.root)
+    finally:
+        await tree.close()
 
 
 async def open_store(
@@ -186,13 +220,20 @@ async def open_store(
     create: bool = False,
     session_timeout_ms: int = SESSION_TIMEOUT_MS,
     tree: "MetadataTree | None" = None,
+    check: ClusterCheck | None = None,
 ) -> MetadataStore:
     """Open a session with a cluster's metadata store. The caller closes it.
 
     It authenticates as `settings` specify, or otherwise as this process. `session_timeout_ms` applies if
-    there are no `settings`. The other arguments and the errors are those of `MetadataStore.open`.
+    there are no `settings`. For `check`, see `new_tree`. The other arguments and the errors are those of
+    `MetadataStore.open`.
     """
     timeout_ms = session_timeout_ms if settings is None else settings.session_timeout_ms
+    check = check or check_for(uri)
+    if tree is None and (settings is not None or check is not None):  # a bookie compares its cookie instead
+        parsed = service_uri.parse(uri)
+        tree = make_tree(parsed, create=create, session_timeout_ms=timeout_ms, access=_access(settings))
+        tree = guard_identity(tree, parsed, settings, check)
     return await MetadataStore.open(
         uri, create=create, session_timeout_ms=timeout_ms, access=_access(settings), tree=tree
     )

@@ -41,6 +41,7 @@ class ClientOptions(TypedDict, total=False):
     strict_zones: bool
     allow_shared_hosts: bool
     slow_bookie_ms: int
+    instance_id: str
     bookie_id: str
     weighted_by_disk: bool
     weight_multiple_max: int

@@ -168,6 +168,8 @@ class ClientSettings(AccessSettings):
 
     0 disables this, and so do `delay_ensemble_change` and `ensemble_changes_max`.
     """
+    instance_id: str = field(default="", kw_only=True)
+    """The instance id of the intended cluster. Connecting to another one raises `WrongClusterError`."""
 
     def __post_init__(self) -> None:
         for setting in fields(self):

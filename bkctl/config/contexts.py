@@ -15,6 +15,7 @@ from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
+from bkctl.config.instances import KnownCluster, Pin, edit_known_clusters, known_cluster, lineage_of
 from bkctl.config.json_file import find_mistakes, intended_key, read_object, write_object
 from bkctl.errors import BadInputError, BkctlError, CorruptDataError, NotFoundError
 from bkctl.runtime.user_directories import user_directory
@@ -22,6 +23,7 @@ from bkctl.runtime.user_directories import user_directory
 URI_VARIABLE = "BKCTL_METADATA_URI"
 NAME_VARIABLE = "BKCTL_CONTEXT"
 INHERITED_VARIABLE = "BKCTL_INHERITED"  # the selection of a parent process, as JSON
+PIN_VARIABLE = "BKCTL_INHERITED_PIN"  # separate, because earlier releases reject unknown keys in the above
 CHOICE_VARIABLE = "BKCTL_CHOICE_FILE"  # holds the name of the context that a script has selected itself
 
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}")
@@ -41,6 +43,7 @@ class Context:
         is_default: No option and no BKCTL variable names the cluster.
         failed_selection: Why a more specific selection named no cluster. This one must then not be changed.
         warnings: The mistakes in the contexts file that concern this cluster.
+        pin: The instance id that sessions must find. Copies of a context share it.
     """
 
     name: str
@@ -52,6 +55,14 @@ class Context:
     is_default: bool = False
     failed_selection: str = ""
     warnings: tuple[str, ...] = ()
+    pin: Pin = field(default_factory=Pin, compare=False)
+
+    @property
+    def known_instance_id(self) -> str:
+        """The id of the cluster as far as it is known without a connection, or ""."""
+        if self.pin.instance_id or not (name := self.pin.context or self.name):
+            return self.pin.instance_id
+        return known_cluster(name, self.metadata_uri).instance_id
 
     @property
     def label(self) -> str:
@@ -213,7 +224,35 @@ def _context_at(uri: str) -> Context:
 def _stored_context(contexts: Contexts, name: str) -> Context:
     found = contexts.get(name)
     client_conf = found.client_conf or os.environ.get("BKCTL_CLIENT_CONF", "")
-    return replace(found, client_conf=client_conf, warnings=contexts.warnings + found.warnings)
+    known = known_cluster(name, found.metadata_uri)
+    pin = Pin(known.instance_id if known.enforced else "", name)
+    return replace(found, client_conf=client_conf, warnings=contexts.warnings + found.warnings, pin=pin)
+
+
+def accept_cluster(name: str, uri: str, instance_id: str) -> None:
+    """Tie a context to a cluster, or with an empty id, to the first one that it reaches."""
+    with edit_known_clusters() as clusters:
+        clusters[name] = KnownCluster(uri, instance_id, enforced=True)
+
+
+def contexts_of_cluster(instance_id: str) -> list[Context]:
+    """Return the contexts that belong to a cluster, whatever their addresses."""
+    contexts = read_contexts().by_name.values()
+    return [context for context in contexts if instance_id in lineage_of(context.known_instance_id)]
+
+
+def find_protection(instance_id: str, uri: str, selected: Context | None) -> Context | None:
+    """Return the context that forbids changes to a cluster that was reached through `uri` or its files.
+
+    If the cluster also has an unprotected context, selecting that or giving its exact URI permits changes.
+    """
+    unidentified = (each for each in read_contexts().by_name.values() if not each.known_instance_id)
+    contexts = contexts_of_cluster(instance_id) + [each for each in unidentified if each.metadata_uri == uri]
+    names = [] if selected is None else [selected.name]
+    uris = [uri] if selected is None else [uri, "" if selected.name else selected.metadata_uri]
+    if any(each.name in names or each.metadata_uri in uris for each in contexts if not each.read_only):
+        return None
+    return next((each for each in contexts if each.read_only), None)
 
 
 def environment_with(selection: Selection) -> dict[str, str]:
@@ -221,11 +260,12 @@ def environment_with(selection: Selection) -> dict[str, str]:
     environment = {
         key: value
         for key, value in os.environ.items()
-        if key not in (URI_VARIABLE, NAME_VARIABLE, CHOICE_VARIABLE)
+        if key not in (URI_VARIABLE, NAME_VARIABLE, CHOICE_VARIABLE, PIN_VARIABLE)
     }
     if isinstance(selection, BkctlError):
         return environment | {INHERITED_VARIABLE: json.dumps(str(selection))}
     values = asdict(selection)
+    environment[PIN_VARIABLE] = json.dumps(values.pop("pin"))
     del values["warnings"]  # this process has reported them
     for key in ("client_conf", "fallback_conf", "bookie_conf"):  # a script may change its directory
         if values[key]:
@@ -281,7 +321,10 @@ def selection_of_parent() -> Selection | None:
         return None
     try:
         values = json.loads(text)
-        selection: Selection = BadInputError(values) if isinstance(values, str) else Context(**values)
+        pin = Pin(**json.loads(os.environ.get(PIN_VARIABLE, "{}")))
+        selection: Selection = (
+            BadInputError(values) if isinstance(values, str) else Context(**values, pin=pin)
+        )
     except (ValueError, TypeError):
         return BadInputError(f"{INHERITED_VARIABLE} was not set by this version of bkctl; unset it")
     variables = {key: os.environ[key] for key in (URI_VARIABLE, NAME_VARIABLE) if key in os.environ}
@@ -322,6 +365,8 @@ def edit_contexts() -> Iterator[Contexts]:
         entries = document["contexts"]
         for name in before.by_name.keys() - contexts.by_name.keys():
             del entries[name]
+            with edit_known_clusters() as clusters:
+                clusters.pop(name, None)
         for name, context in contexts.by_name.items():
             if context != before.by_name.get(name):
                 entries[name] = _stored(context, entries.get(name, {}))

@@ -10,11 +10,12 @@ Source: upstream BKDLConfig, DLMetadata, ZkMetadataResolver, DLUtils, BKNamespac
 import json
 import re
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 
 from bkctl.errors import BadInputError, CorruptDataError
 from bkctl.formats.bounded_json import parse_json
+from bkctl.formats.service_uri import split_servers
 
 SCHEME = "distributedlog"
 
@@ -22,6 +23,7 @@ _URI = re.compile(r"distributedlog(?:-bk)?://([^/?#]+)(/[^?#]*)", re.IGNORECASE)
 _SERVER = re.compile(r"[A-Za-z0-9._\-\[\]:]+")
 _HEAD = "1\nBKDL\n"
 _STRUCT_BYTES_MAX = 64 * 1024
+_SERVERS_CHARS_MAX = 4096
 _FIRST_SEGMENT = 1
 _ILLEGAL = re.compile("[\x00-\x20\x7f-\x9f<>\ud800-\uf8ff\ufff0-\U0010ffff]")
 
@@ -41,6 +43,14 @@ def parse_uri(text: str) -> NamespaceUri:
     if match is None or not all(map(_SERVER.fullmatch, servers)):
         raise BadInputError(f"{text!r} is not a namespace URI; write {SCHEME}://h1:2181;h2:2181/path")
     return NamespaceUri(",".join(servers), check_path(match[2]))
+
+
+def check_servers(text: str) -> str:
+    """Validate a list of ZooKeeper servers, and return it as a connect string. Raises BadInputError."""
+    servers = [server.strip() for server in text.replace(";", ",").split(",")]
+    if len(text) > _SERVERS_CHARS_MAX or not all(map(_SERVER.fullmatch, servers)):
+        raise BadInputError(f"{text[:80]!r} is not a list of ZooKeeper servers; write h1:2181,h2:2181")
+    return ",".join(servers)
 
 
 def check_path(text: str) -> str:
@@ -73,6 +83,17 @@ class Binding:
     @property
     def first_segment_number(self) -> int:
         return _FIRST_SEGMENT if self.first_segment is None else self.first_segment
+
+    @property
+    def absolute_root(self) -> str:
+        """The ledgers root, including the chroot of the servers."""
+        return split_servers(self.servers)[1] + self.ledgers_path.rstrip("/")
+
+    def with_servers(self, servers: str) -> "Binding":
+        """Return the binding for a store that holds both the streams and the ledgers."""
+        return replace(
+            self, servers=servers, reader_servers=servers, log_servers=servers, reader_log_servers=servers
+        )
 
 
 _FIELDS = (

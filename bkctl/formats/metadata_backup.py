@@ -33,6 +33,7 @@ LINE_BYTES_MAX = 4 << 20  # a node has at most 1 MiB
 _ID_GENERATORS = ("idgen", "idgen-long")
 # Cookies are restored late, so that a bookie which starts meanwhile finds none, and does not miss ledgers
 # that are still to come.
+_OPTIONAL = ("order_ms", "created_ms")
 _LATER = {**dict.fromkeys(_ID_GENERATORS, 3), "cookies": 5, "LAYOUT": 6, "INSTANCEID": 7}
 _NUMBER_MAX = (1 << 31) - 1  # ZooKeeper counts with 32 bits
 _TEXT_MAX = 4096
@@ -43,6 +44,7 @@ class Head(NamedTuple):
     """The first line of a backup, which identifies the cluster.
 
     `order_ms` replaces `taken` in the order of a rotation. It is set only if the clock has gone back.
+    `created_ms` is when the store created the node of the instance id, which differs in a restored copy.
     """
 
     taken: str
@@ -52,6 +54,7 @@ class Head(NamedTuple):
     metadata_uri: str
     namespaces: tuple[str, ...] | None = None
     order_ms: int | None = None
+    created_ms: int | None = None
 
 
 class StoredNode(NamedTuple):
@@ -96,7 +99,7 @@ def generates_ledger_ids(root: str, manager: ManagerType, path: str) -> bool:
 def head_line(head: Head) -> bytes:
     return _line(
         {"format": FORMAT_WITH_STREAMS if head.namespaces else FORMAT}
-        | {key: value for key, value in head._asdict().items() if (key, value) != ("order_ms", None)}
+        | {key: value for key, value in head._asdict().items() if value is not None or key not in _OPTIONAL}
         | {"manager": head.manager.value}
     )
 
@@ -128,9 +131,10 @@ def parse_head(line: bytes) -> Head:
         listed = fields.get("namespaces")
         namespaces = None if listed is None else tuple(map(_text, listed))
         instance_id = None if instance_id is None else _text(instance_id)
-        if type(order_ms := fields.get("order_ms")) not in (int, type(None)):
-            raise TypeError("order_ms is not an integer")
-        head = Head(taken, root, manager, instance_id, uri, namespaces, order_ms)
+        for key in _OPTIONAL:
+            if type(fields.get(key)) not in (int, type(None)):
+                raise TypeError(f"{key} is not an integer")
+        head = Head(taken, root, manager, instance_id, uri, namespaces, *map(fields.get, _OPTIONAL))
     except (KeyError, TypeError, ValueError) as error:
         raise CorruptDataError(f"its first line has a missing or invalid field: {str(error)[:100]}") from None
     for path in (root, *(namespaces or ())):

@@ -141,6 +141,26 @@ def is_oxia(text: str) -> bool:
         return False
 
 
+def is_same_address(first: str, second: str) -> bool:
+    """Return whether two URIs share a server and the root. Only instance ids show which cluster is there."""
+    try:
+        one, other = parse(first), parse(second)
+    except BadInputError:
+        return first == second
+    (hosts, chroot), (other_hosts, other_chroot) = split_servers(one.servers), split_servers(other.servers)
+    return (
+        (one.driver, one.path, one.namespace) == (other.driver, other.path, other.namespace)
+        and chroot + one.root == other_chroot + other.root
+        and not hosts.isdisjoint(other_hosts)
+    )
+
+
+def split_servers(connect_string: str) -> tuple[frozenset[str], str]:
+    """Return the servers of a ZooKeeper connect string, and its chroot or ""."""
+    servers, slash, chroot = connect_string.partition("/")
+    return frozenset(servers.replace(";", ",").split(",")), (slash + chroot).rstrip("/")
+
+
 def from_zk_servers(zk_servers: str, root: str = DEFAULT_ROOT, manager_name: str = "null") -> str:
     """Return the URI that is equivalent to the keys zkServers, zkLedgersRootPath and ledgerManagerType."""
     servers = ";".join(server.strip() for server in zk_servers.split(",") if server.strip())

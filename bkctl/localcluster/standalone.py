@@ -81,22 +81,27 @@ class Standalone:
             return []
         return [f"{_SHARED_DISK}=true"]
 
-    def init_metadata(self, settings: BookieSettings) -> None:
+    def init_metadata(self, settings: BookieSettings) -> str:
         """Create the metadata store, unless it exists or the bookie has data that belongs to a lost one.
 
+        Returns the instance id, or "" if the bookie has data, so that its cluster cannot be a new one.
         Raises BookieStartError.
         """
         from bkctl.client.factory import open_store
 
-        async def create() -> None:
+        async def create() -> str:
             store = await open_store(self.metadata_uri, create=True)
-            await store.close()
+            try:
+                return await store.instance_id() or ""
+            finally:
+                await store.close()
 
         if settings.metadata_uri == self.metadata_uri and not used_directories(settings):
             try:
-                asyncio.run(create())
+                return asyncio.run(create())
             except MetadataStoreError as error:
                 raise BookieStartError(str(error), BookieExitCode.METADATA) from error
+        return ""
 
 
 def used_directories(settings: BookieSettings) -> list[str]:

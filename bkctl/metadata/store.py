@@ -16,10 +16,10 @@ from bkctl.formats.service_uri import Driver, ServiceUri
 from bkctl.metadata.api import MetadataTree, SessionState
 from bkctl.metadata.bookie_nodes import no_cluster
 from bkctl.metadata.cluster import init_cluster, read_layout, require_no_remains, require_same_manager
+from bkctl.metadata.identity import identify
 from bkctl.metadata.ledgers import LedgerManager
 from bkctl.metadata.migration import PulsarMigration
 from bkctl.metadata.migration_guard import MigrationGuard, guard_of
-from bkctl.metadata.session_cache import SessionCache
 from bkctl.metadata.shard_check import ShardCheck
 from bkctl.security.credentials import process_access
 
@@ -29,6 +29,7 @@ if TYPE_CHECKING:
     from bkctl.metadata.cookies import CookieManager
     from bkctl.metadata.maintenance import MaintenanceManager
     from bkctl.metadata.registration import RegistrationClient
+    from bkctl.metadata.session_cache import SessionCache
     from bkctl.metadata.underreplication import Underreplication
 
 SESSION_TIMEOUT_MS = 10_000  # upstream's zkTimeout
@@ -132,6 +133,10 @@ class MetadataStore:
             await tree.close()
             raise
 
+    async def instance_id(self) -> str | None:
+        """Return the id that identifies the cluster, or None if it is missing or unreadable."""
+        return await identify(self.tree, self.root)
+
     async def close(self) -> None:
         """Cancel all watches and end the session. Idempotent."""
         if self._reopening is not None:
@@ -154,7 +159,7 @@ class MetadataStore:
                 await asyncio.sleep(_REOPEN_DELAY_MS / 1000)
 
 
-session_cache: SessionCache | None = None
+session_cache: "SessionCache | None" = None
 """The ZooKeeper sessions to reuse, if this process runs many commands."""
 
 

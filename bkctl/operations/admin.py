@@ -67,6 +67,7 @@ class BookKeeperAdmin(
         Raises:
             BadInputError: The URI or a setting is invalid, or a key file cannot be used.
             NotFoundError: The context does not exist.
+            WrongClusterError: The cluster is not that of the context, or of the setting `instance_id`.
             NoClusterError: The metadata store contains no cluster at this URI.
             MetadataUnreachableError: The metadata store is unavailable.
         """
@@ -74,8 +75,10 @@ class BookKeeperAdmin(
         from bkctl.client.factory import open_store, select_cluster
         from bkctl.operations.metadata.recording import new_undo_log_tree
 
-        metadata_uri, parsed, read_only = select_cluster(metadata_uri, context, **settings)
-        store = await open_store(metadata_uri, parsed, tree=new_undo_log_tree(metadata_uri, parsed))
+        metadata_uri, parsed, read_only, check = select_cluster(metadata_uri, context, **settings)
+        store = await open_store(
+            metadata_uri, parsed, tree=new_undo_log_tree(metadata_uri, parsed, check=check)
+        )
         try:
             admin = cls.from_client(client_over(store, parsed))
         except BaseException:

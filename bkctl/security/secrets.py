@@ -14,7 +14,9 @@ import os
 import shlex
 import stat
 import sys
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from contextvars import ContextVar
 from functools import lru_cache
 from pathlib import Path
 
@@ -30,6 +32,7 @@ _PROMPTED_VARIABLE = "BKCTL_TYPED"  # the environment variable that passes promp
 
 _prompted: dict[str, str] = {}  # prompted secrets, keyed by their cluster and description
 _cluster = ""
+_may_prompt = ContextVar("may prompt", default=True)
 _inline: list[str] = []
 
 log = logging.getLogger(__name__)
@@ -133,12 +136,22 @@ def prompt_for_cluster(metadata_uri: str) -> None:
     _cluster = metadata_uri
 
 
+@contextmanager
+def without_prompts() -> Iterator[None]:
+    """Raise BadInputError instead of prompting for a secret, in a block whose work is optional."""
+    token = _may_prompt.set(False)
+    try:
+        yield
+    finally:
+        _may_prompt.reset(token)
+
+
 def _prompt(what: str) -> str:
     key = _cluster + what
     if key not in _prompted and _PROMPTED_VARIABLE in os.environ:
         _prompted.update(json.loads(os.environ[_PROMPTED_VARIABLE]))
     if key not in _prompted:
-        if not sys.stdin.isatty():
+        if not (_may_prompt.get() and sys.stdin.isatty()):
             raise BadInputError(f"{what}: cannot prompt without a terminal; specify a file or env:NAME")
         from getpass import getpass
 

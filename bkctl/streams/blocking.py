@@ -31,6 +31,7 @@ T = TypeVar("T")
 
 class _OpenOptions(ClientOptions, total=False):
     bind: bool
+    servers: str | None
     shape: LedgerShape
 
 

@@ -3,8 +3,9 @@
 from bkctl.errors import NoNodeError, NotFoundError
 from bkctl.formats.service_uri import ServiceUri
 from bkctl.metadata.api import MetadataTree
+from bkctl.streams.binding import bind_namespace
 from bkctl.streams.discovery import binding_in, find_namespaces
-from bkctl.streams.namespace import DEFAULT_PATH, bind_namespace
+from bkctl.streams.namespace import DEFAULT_PATH
 
 _SEARCHED_NODES_MAX = 10_000
 

@@ -12,27 +12,22 @@ Source: upstream BKDistributedLogNamespace, BKDistributedLogManager.
 import asyncio
 import logging
 import os
-import shlex
 import socket
 from collections.abc import Callable
-from contextlib import AsyncExitStack, suppress
+from contextlib import AsyncExitStack
 from types import TracebackType
 from typing import Self, Unpack
 from weakref import WeakSet
 
 from bkctl.client.arguments import check_bytes
 from bkctl.client.bookkeeper import BookKeeper, client_over
-from bkctl.client.factory import new_tree, open_store, select_cluster
+from bkctl.client.factory import guard_identity, new_tree, open_store, select_cluster, unchecked_tree
 from bkctl.client.options import ClientOptions
 from bkctl.client.settings import ClientSettings
 from bkctl.errors import (
     BadInputError,
-    ConflictError,
-    CorruptDataError,
     EntryGivenUpError,
     MetadataStoreError,
-    NodeExistsError,
-    NoNodeError,
     NotFoundError,
     RefusedError,
 )
@@ -44,6 +39,7 @@ from bkctl.metadata.api import MetadataTree, SessionState
 from bkctl.metadata.migration_guard import guard_of
 from bkctl.metadata.retry import STORE_UNAVAILABLE
 from bkctl.metadata.store import MetadataStore
+from bkctl.streams.binding import bind_namespace, bound_uri, find_binding, is_in_same_store, require_bound_to
 from bkctl.streams.lock import WriterLock
 from bkctl.streams.positions import Positions
 from bkctl.streams.reader import RETRY_S, TRANSIENT, LogReader
@@ -51,7 +47,7 @@ from bkctl.streams.reader_state import Gap, ReaderState
 from bkctl.streams.recovery import LedgerShape, StreamLedgers
 from bkctl.streams.retention import Upkeep
 from bkctl.streams.start import NEWEST, OLDEST, AtTime, AtTxid, End, Last, Start
-from bkctl.streams.store import StreamStore, no_stream_error, require_transactions
+from bkctl.streams.store import StreamStore, no_stream_error
 from bkctl.streams.writer import LogWriter, WriterOptions
 
 DEFAULT_PATH = "/logs"
@@ -102,6 +98,7 @@ class LogNamespace:
         *,
         context: str = "",
         bind: bool = False,
+        servers: str | None = None,
         shape: LedgerShape = LedgerShape(),  # noqa: B008 it is frozen
         **settings: Unpack[ClientOptions],
     ) -> Self:
@@ -115,6 +112,8 @@ class LogNamespace:
                 defaults of `settings`. If it is read-only, changes to the cluster raise `RefusedError`.
             bind: Create the namespace if it does not exist. This is ignored for a DistributedLog URI, which
                 does not identify a cluster.
+            servers: With `bind`, the ZooKeeper servers that Apache DistributedLog's clients use, if they are
+                not those of the URI. They replace the servers of an existing binding.
             shape: The quorum sizes of new ledgers, and the password of all ledgers.
             **settings: Fields of `ClientSettings`.
 
@@ -125,30 +124,41 @@ class LogNamespace:
             BadInputError: The URI, the path or a setting is invalid.
             NotFoundError: No namespace is bound at the path, or the context does not exist.
             ConflictError: `bind` is set, and the path holds other data or is bound to another cluster.
+            WrongClusterError: The namespace is bound to another cluster, or the cluster is not that of the
+                context or of the setting `instance_id`.
         """
-        uri, parsed, read_only = select_cluster(uri, context, **settings)
-        if uri.strip().lower().startswith(log_binding.SCHEME):
+        uri, parsed, read_only, check = select_cluster(uri, context, **settings)
+        if servers is not None and not bind:
+            raise BadInputError("`servers` needs bind=True")
+        follows_binding = uri.strip().lower().startswith(log_binding.SCHEME)
+        if follows_binding:
             named = log_binding.parse_uri(uri)
             cluster = ServiceUri(uri, Driver.ZOOKEEPER, "/", servers=named.servers)
             path, bind = named.path, False  # the URI does not identify a cluster
         else:
             cluster, path = service_uri.parse(uri), log_binding.check_path(path)
         check_bytes("the password of `shape`", shape.password)
-        tree = new_tree(cluster, parsed)
+        tree = unchecked_tree(cluster, parsed) if follows_binding else new_tree(cluster, parsed, check=check)
         if (guard := guard_of(tree)) is not None:
             guard.obstacle = "it uses streams, which Oxia cannot hold"
         async with AsyncExitStack() as on_error:
             on_error.push_async_callback(tree.close)
             await tree.open()
             if bind and not read_only:
-                await bind_namespace(tree, cluster, path)
+                await bind_namespace(tree, cluster, path, servers=servers, settings=parsed)
             try:
                 binding = await find_binding(tree, path)
             except NotFoundError:
                 if bind and read_only:
                     raise RefusedError(f"the context is read-only, so {path} was not created") from None
                 raise
-            store = await _cluster_of(binding, cluster, tree, parsed)
+            if follows_binding:
+                store = await _open_bound_cluster(tree, cluster, binding, parsed)
+                if is_in_same_store(binding, cluster):
+                    tree = store.tree
+            else:
+                await require_bound_to(tree, cluster, path, binding, parsed)
+                store = await open_store(uri, parsed, tree=tree)
             on_error.push_async_callback(store.close)
             logs = cls(client_over(store, parsed), tree, path, binding, shape)
             logs.store.read_only = logs.client.read_only = read_only
@@ -414,83 +424,10 @@ def client_id() -> str:
     return f"{socket.gethostname()}:{os.getpid()}"
 
 
-async def find_binding(tree: MetadataTree, path: str) -> Binding:
-    """Read the binding at `path`, or at its nearest ancestor that has data.
-
-    Raises:
-        NotFoundError: No such node exists.
-        CorruptDataError: The node's data is not a binding.
-    """
-    require_transactions(tree)
-    above = path
-    while above:
-        try:
-            data = (await tree.get(above)).data
-        except NoNodeError:
-            data = b""
-        if data:
-            try:
-                return log_binding.decode_binding(data)
-            except CorruptDataError as error:
-                raise CorruptDataError(f"{above}: {error}") from None
-        above = above.rpartition("/")[0]
-    raise NotFoundError(
-        f"no namespace of log streams at {path}: create one with `bkctl log bind {shlex.quote(path)}`"
-    )
-
-
-async def _cluster_of(
-    binding: Binding, uri: ServiceUri, tree: MetadataTree, settings: ClientSettings
+async def _open_bound_cluster(
+    tree: MetadataTree, uri: ServiceUri, binding: Binding, settings: ClientSettings
 ) -> MetadataStore:
-    """Open the metadata of the bound cluster, sharing the session if it is in the same store."""
-    if uri.root == binding.ledgers_path:
-        return await open_store(uri.text, settings, tree=tree)
-    if uri.driver is not Driver.ZOOKEEPER:
-        return await open_store(_with_root(uri, binding.ledgers_path), settings, tree=tree)
-    servers = binding.servers.replace(",", ";")
-    there = f"zk://{servers}{binding.ledgers_path}"
-    same = set(binding.servers.split(",")) == set(uri.servers.split(","))
-    return await open_store(there, settings, tree=tree if same else None)
-
-
-def _with_root(uri: ServiceUri, root: str) -> str:
-    if uri.driver is Driver.SQLITE:
-        return f"sqlite://{uri.path}?root={root}"
-    return f"memory://{root}"
-
-
-async def bind_namespace(tree: MetadataTree, uri: ServiceUri, path: str, *, dry_run: bool = False) -> Binding:
-    """Create a namespace at `path` that is bound to the cluster `uri` in the same store, unless it exists.
-
-    Raises:
-        BadInputError: The path is invalid, or lies within the cluster's ledgers root.
-        ConflictError: The path holds other data, or is bound to another cluster.
-    """
-    require_transactions(tree)
-    path = log_binding.check_path(path)
-    if path == uri.root or path.startswith(uri.root + "/"):
-        raise BadInputError(
-            f"{path} is inside the cluster's ledgers root; choose a path outside of {uri.root}"
-        )
-    here = uri.servers if uri.driver is Driver.ZOOKEEPER else uri.driver.value
-    binding = Binding(here, uri.root, reader_servers=here, log_servers=here, reader_log_servers=here)
-    data = log_binding.encode_binding(binding)
-    if await tree.exists(path) is None:
-        with suppress(NodeExistsError):
-            if not dry_run:
-                await tree.create(path, data, parents=True)
-            return binding
-    node = await tree.get(path)
-    if not node.data:
-        if not dry_run:
-            await tree.set(path, data, node.stat.version)
-        return binding
-    try:
-        found = log_binding.decode_binding(node.data)
-    except CorruptDataError:
-        raise ConflictError(f"{path} already holds other data; choose another path") from None
-    if (found.servers, found.ledgers_path) != (binding.servers, binding.ledgers_path):
-        raise ConflictError(
-            f"{path} is bound to the ledgers at {found.servers}{found.ledgers_path}; choose another path"
-        )
-    return found
+    """Open the cluster that a DistributedLog URI leads to, sharing the session if it is in the same store."""
+    cluster = service_uri.parse(bound_uri(binding, uri))
+    shared = guard_identity(tree, cluster, settings) if is_in_same_store(binding, uri) else None
+    return await open_store(cluster.text, settings, tree=shared)

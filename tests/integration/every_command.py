@@ -257,6 +257,7 @@ WITHOUT_JSON = {
     "shell updateBookieInLedger": "needs a bookie with another id; tests/unit/cli/test_shell_metadata.py",
     "entrylog extract": "writes payloads as they are; tests/unit/cli/test_offline_commands.py",
     "context use": "prints no rows; tests/unit/cli/test_context.py",
+    "context accept": "prints no rows; tests/unit/cli/test_cluster_identity.py",
     "context add": "prints no rows; tests/unit/cli/test_context.py",
     "context set": "prints no rows; tests/unit/cli/test_context.py",
     "context rm": "prints no rows; tests/unit/cli/test_context.py",

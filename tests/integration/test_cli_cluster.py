@@ -216,9 +216,9 @@ def test_a_port_that_is_taken_ends_the_start_and_leaves_nothing(bkctl: CommandLi
 
 
 def test_a_context_of_another_cluster_is_not_overwritten(bkctl: CommandLine, tmp_path: Path) -> None:
-    assert bkctl.run("context", "add", "prod", "zk://a:2181/ledgers").returncode == 0
+    assert bkctl.run("context", "add", "prod", "sqlite:///nonexistent/prod.db").returncode == 0
     result = bkctl.run("cluster", "up", "-n", "1", "-C", "prod")
     assert result.returncode == 8
     assert b"'prod' names another cluster" in result.stderr
     assert bkctl.left_behind() == []
-    assert bkctl.items("context", "list")[0]["metadata_uri"] == "zk://a:2181/ledgers"
+    assert bkctl.items("context", "list")[0]["metadata_uri"] == "sqlite:///nonexistent/prod.db"

@@ -12,7 +12,7 @@ class SilentRelay:
         self.is_silent = False
         self.connections = 0
         self.requests = 0  # the pieces of data from clients
-        self._target_port = target_port
+        self.target_port = target_port
         self._transports = []
         self._tasks = []
 
@@ -27,7 +27,7 @@ class SilentRelay:
 
     async def _relay(self, reader, writer):
         try:
-            far_reader, far_writer = await asyncio.open_connection("127.0.0.1", self._target_port)
+            far_reader, far_writer = await asyncio.open_connection("127.0.0.1", self.target_port)
         except OSError:
             writer.close()
             return

@@ -10,6 +10,7 @@ import logging
 from collections.abc import Sequence
 
 from bkctl.config.contexts import Context
+from bkctl.config.instances import Pin
 from bkctl.runtime.log_format import FORMAT_VARIABLE, LEVEL_VARIABLE
 from bkctl.runtime.tasks import cancel
 from bkctl.runtime.text import one_line
@@ -63,7 +64,9 @@ class CommandRunner:
         command = " ".join(words)
         log.info("running a command for an HTTP request: bkctl %s", command)
         with exported_credentials() as client_conf:
-            cluster = Context("", self._metadata_uri, client_conf=client_conf)
+            cluster = Context(
+                "", self._metadata_uri, client_conf=client_conf, pin=Pin(ignores_protection=True)
+            )
             code, text = await self._run(child_bkctl(words, cluster))
         for line in text.splitlines():
             log.info("%s", one_line(line))

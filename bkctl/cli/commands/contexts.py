@@ -9,13 +9,22 @@ import typer
 
 from bkctl.cli import confirm
 from bkctl.cli.app import CommandGroup
-from bkctl.cli.context import announce_current_context, resolve_context
+from bkctl.cli.context import announce_current_context, configure_client_security, resolve_context
 from bkctl.cli.description import Description, emit_descriptions, fields_of
 from bkctl.cli.options import global_options
 from bkctl.cli.render import Column, Row, emit
 from bkctl.cli.traits import Traits
-from bkctl.config.contexts import Context, Contexts, contexts_path, edit_contexts, read_contexts
-from bkctl.errors import BadInputError, ConflictError
+from bkctl.config.contexts import (
+    Context,
+    Contexts,
+    accept_cluster,
+    contexts_path,
+    edit_contexts,
+    read_contexts,
+    select_context,
+)
+from bkctl.config.instances import known_cluster
+from bkctl.errors import BadInputError, ConflictError, NotFoundError
 from bkctl.runtime.files import replace_file
 
 app = CommandGroup("Manage named clusters and select one.")
@@ -28,6 +37,7 @@ _COLUMNS = [
     Column("metadata_uri"),
     Column("read_only"),
     Column("client_conf", wide=True),
+    Column("instance_id", wide=True),
 ]
 
 
@@ -38,6 +48,7 @@ def _row(context: Context, current: str | None) -> Row:
         "metadata_uri": context.metadata_uri,
         "read_only": context.read_only,
         "client_conf": context.client_conf or None,
+        "instance_id": context.known_instance_id or None,
     }
 
 
@@ -123,10 +134,14 @@ def add_context(
     `bkctl context add bob zk://h1:2181/ledgers --ca authority.pem --cert bob.pem`
 
     `bkctl context add b zk://h1:2181/ledgers --ca ca.crt --cert b.crt --key b.key`
+
+    The context stores the cluster's instance id, and then rejects changes to any other cluster at that URI.
+    If the cluster is unavailable, the first command that reaches it stores the id.
     """
     from bkctl.formats import service_uri
 
     service_uri.parse(uri)
+    read_only = read_only or "--read-only" in global_options().given
     if key and not certificate:
         raise BadInputError("--key needs --cert")
     if client_conf is not None and (authority or certificate):
@@ -153,10 +168,58 @@ def add_context(
         if use or previous is None:
             contexts.current = name
         current = contexts.current
+    _identify_new_context(name, uri)
     if current == name:
         announce_current_context(name, previous)
     else:
         confirm.note(f"commands still work on '{current}'; to change that: bkctl context use {name}")
+
+
+def _identify_new_context(name: str, uri: str) -> None:
+    from bkctl.cli.cluster_probe import probe_instance_id
+
+    known = known_cluster(name, uri)
+    previous = known.instance_id if known.metadata_uri == uri else ""
+    accept_cluster(name, uri, previous)  # the probe may be interrupted
+    if found := probe_instance_id(select_context(None, name)):
+        accept_cluster(name, uri, found)
+        if previous not in ("", found):
+            confirm.note(f"warning: '{name}' now belongs to the cluster {found} instead of {previous}")
+    elif not previous:
+        confirm.note(f"no cluster was reached, so '{name}' will belong to the first one that it reaches")
+
+
+@app.command("accept")
+@Traits(changes=True, read_only=False, cluster=False, timeout=True, rows=False)
+def accept_context(
+    name: Name,
+    instance_id: Annotated[
+        str | None,
+        typer.Argument(metavar="[INSTANCE_ID]", help="Fail unless the cluster has this instance id."),
+    ] = None,
+) -> None:
+    """Tie a context to the cluster that its URI leads to now.
+
+    `bkctl context accept staging`
+
+    A context rejects changes to any other cluster than its own. Use this command if the cluster was recreated
+    on another machine or without bkctl, and once for a context of an earlier release, which only warns.
+    """
+    from bkctl.cli.event_loop import run
+    from bkctl.client.factory import fetch_instance_id
+    from bkctl.metadata.identity import require_same_cluster
+
+    context = select_context(None, name)
+    uri = context.metadata_uri
+    configure_client_security(context)
+    found = run(fetch_instance_id(uri))
+    if found is None:
+        raise NotFoundError(f"no cluster with an instance id at {uri}; check where that address leads")
+    if instance_id is not None:
+        require_same_cluster(instance_id, found, "the given id", f"check where {uri} leads")
+    confirm.preview(f"ties the context '{name}' to the cluster {found}")
+    accept_cluster(name, uri, found)
+    confirm.note(f"'{name}' now belongs to the cluster {found}")
 
 
 def _tls_settings(authority: Path | None, certificate: Path | None, key: Path | None) -> str:

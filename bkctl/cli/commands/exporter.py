@@ -108,13 +108,14 @@ class _LatestSnapshot:
     def text(self) -> str:
         """Return the metrics in Prometheus format, or nothing before the first snapshot."""
         from bkctl.admin.metrics.exposition import MetricsText
+        from bkctl.cli.cluster_check import reached_instance_id
         from bkctl.cli.shared.health_formats import prometheus_text
         from bkctl.cli.shared.health_mutes import read_mutes
         from bkctl.cli.shared.health_report import build_report
 
         if self._snapshot is None and not self._problems:
             return ""
-        mutes = read_mutes(self._uri, now_ms())
+        mutes = read_mutes(self._uri, reached_instance_id(), now_ms())
         out = MetricsText()
         if self._snapshot is not None:
             _write_bookies(out, self._snapshot)

@@ -8,15 +8,17 @@ import re
 import shutil
 import sys
 from collections.abc import Iterable, Sequence
-from typing import TextIO
+from typing import TYPE_CHECKING, TextIO
 
 from bkctl.cli.column_names import full_title
-from bkctl.cli.narrow_table import NarrowTable
 from bkctl.cli.options import GlobalOptions
 from bkctl.cli.rows.columns import Column, Row
 from bkctl.cli.rows.formats import RowFormat
 from bkctl.filters.conditions import normal_name
 from bkctl.runtime.text import one_line
+
+if TYPE_CHECKING:
+    from bkctl.cli.narrow_table import NarrowTable
 
 _MEASURED_ROWS = 200  # a table's column widths come from its first rows; longer cells may follow
 _MEASURED_CHARS = 8 << 20  # fewer rows are measured if their text is this long
@@ -108,6 +110,8 @@ class TableFormat(RowFormat):
         head = _padded(titles, self._widths)
         width = sum(self._widths) + 2 * (len(titles) - 1)
         if self._room is not None and width > self._room:
+            from bkctl.cli.narrow_table import NarrowTable
+
             keys, encoding = [column.key for column in self._shown], self._stream.encoding or "utf-8"
             self._narrow = NarrowTable(keys, _plain_titles(self._shown), lines, self._room, encoding)
             head = self._narrow.head()

@@ -1,7 +1,11 @@
 """Stores the health codes that an operator has muted.
 
-`$XDG_STATE_HOME/bkctl/mutes.json` contains `{"mutes": {METADATA URI: {CODE: EXPIRY}}}`, where the expiry is
-in milliseconds since 1970, or null.
+`$XDG_STATE_HOME/bkctl/mutes.json` contains `{"mutes": {INSTANCE ID: {CODE: EXPIRY}}}`, where the expiry is in
+milliseconds since 1970, or null.
+
+The mutes are repeated under the metadata URI, for earlier releases and for an unavailable store. That entry
+names its cluster in the form of an expired mute, which earlier releases ignore. Without such a name, it
+applies to any cluster at the URI.
 """
 
 import fcntl
@@ -17,35 +21,56 @@ from bkctl.runtime.user_directories import user_directory
 Mutes = Mapping[str, int | None]
 """Maps a code to the expiry of its mute in milliseconds since 1970, or to None if it never expires."""
 
+_OWNER = "cluster "
+
 
 def mutes_path() -> Path:
     return user_directory("state") / "mutes.json"
 
 
-def read_mutes(uri: str, now_ms: int) -> Mutes:
-    """Return the active mutes of the cluster at `uri`. Raises CorruptDataError and OSError."""
-    return _current(_read(mutes_path())["mutes"].get(uri, {}), now_ms)
+def read_mutes(uri: str, instance_id: str, now_ms: int) -> Mutes:
+    """Return the active mutes of a cluster, whose id may be unknown. Raises CorruptDataError and OSError."""
+    return _current(_mutes_of(_read(mutes_path())["mutes"], uri, instance_id), now_ms)
 
 
-def change_mutes(uri: str, mute: Sequence[str], unmute: Sequence[str], now_ms: int) -> Mutes:
-    """Mute each CODE or CODE=DURATION, unmute others; return the active mutes.
+def _owner_of(mutes: Mutes) -> str:
+    return next((code.removeprefix(_OWNER) for code in mutes if code.startswith(_OWNER)), "")
 
-    Raises BadInputError for an unknown code, CorruptDataError, OSError.
+
+def _mutes_of(everywhere: Mapping[str, Mutes], uri: str, instance_id: str) -> Mutes:
+    at_address = everywhere.get(uri, {})
+    if owner := _owner_of(at_address):
+        return everywhere.get(instance_id or owner, {})
+    return {**everywhere.get(instance_id, {}), **at_address}
+
+
+def parse_mutes(mute: Sequence[str], unmute: Sequence[str], now_ms: int) -> Mutes:
+    """Return the expiries for each CODE or CODE=DURATION to mute, and for each code to unmute.
+
+    Raises BadInputError for an unknown code.
     """
-    wished = dict(_parsed(text, now_ms) for text in mute)
     for code in unmute:
         _require_code(code)
+    return dict.fromkeys(unmute, 0) | dict(_parsed(text, now_ms) for text in mute)
+
+
+def change_mutes(uri: str, instance_id: str, changes: Mutes, now_ms: int) -> None:
+    """Apply the result of `parse_mutes` to a cluster. Raises CorruptDataError and OSError."""
     path = mutes_path()
     path.parent.mkdir(parents=True, exist_ok=True)
     with path.with_suffix(".lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         document = _read(path)
         everywhere: dict[str, Mutes] = document["mutes"]
-        kept = {code: until for code, until in everywhere.get(uri, {}).items() if code not in unmute}
-        everywhere[uri] = dict(_current({**kept, **wished}, now_ms))
+        instance_id = instance_id or _owner_of(everywhere.get(uri, {}))
+        active = _current({**_mutes_of(everywhere, uri, instance_id), **changes}, now_ms)
+        everywhere[instance_id or uri] = active
+        if instance_id:
+            addresses = [each for each, mutes in everywhere.items() if _owner_of(mutes) == instance_id]
+            for address in (uri, *addresses):
+                everywhere[address] = {**active, _OWNER + instance_id: 0} if active else {}
         document["mutes"] = {each: mutes for each, mutes in everywhere.items() if mutes}
         write_object(path, document, 0o666, sync=False)
-    return everywhere[uri]
 
 
 def _parsed(text: str, now_ms: int) -> tuple[str, int | None]:

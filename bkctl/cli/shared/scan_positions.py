@@ -1,7 +1,7 @@
 """Remembers where the last scan of a cluster's ledgers stopped, so that the next scan resumes there.
 
-`$XDG_STATE_HOME/bkctl/passes.json` contains `{METADATA URI: [FIRST UNREAD LEDGER, [CORRUPT LEDGER, ...]]}`.
-Without the file, a scan starts at the first ledger.
+`$XDG_STATE_HOME/bkctl/passes.json` contains `{INSTANCE ID: [FIRST UNREAD LEDGER, [CORRUPT LEDGER, ...]]}`.
+A cluster without an id is listed by its URI. Without the file, a scan starts at the first ledger.
 """
 
 import json
@@ -18,22 +18,22 @@ if TYPE_CHECKING:
 _FILE_BYTES_MAX = 1 << 20
 
 
-def read_position(uri: str) -> "ScanPosition":
+def read_position(cluster: str) -> "ScanPosition":
     from bkctl.monitoring.ledger_scan import ScanPosition
 
     try:
-        first, damaged = _read()[uri]
+        first, damaged = _read()[cluster]
         return ScanPosition(int(first), tuple(map(int, damaged)))
     except (KeyError, TypeError, ValueError):
         return ScanPosition()
 
 
-def save_position(uri: str, position: "ScanPosition") -> None:
+def save_position(cluster: str, position: "ScanPosition") -> None:
     """Save the position, ignoring I/O errors."""
     positions = _read()
     if position.ledger_id:
-        positions[uri] = [position.ledger_id, list(position.damaged)]
-    elif positions.pop(uri, None) is None:
+        positions[cluster] = [position.ledger_id, list(position.damaged)]
+    elif positions.pop(cluster, None) is None:
         return
     path = _path()
     with suppress(OSError):

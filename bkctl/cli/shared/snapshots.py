@@ -39,10 +39,11 @@ async def take_snapshot(**settings: Any) -> "Snapshot":
     """
     store = await open_store()
     collector = create_poller(store, **single_snapshot_settings() | settings)
-    collector.scanner.position = read_position(metadata_uri())
+    cluster = global_options().reached or metadata_uri()
+    collector.scanner.position = read_position(cluster)
     try:
         snapshot = await collector.collect_once()
-        save_position(metadata_uri(), collector.scanner.position)
+        save_position(cluster, collector.scanner.position)
         return snapshot
     finally:
         await collector.close()

@@ -17,7 +17,7 @@ from bkctl.metadata.ledgers import LedgerManager
 from bkctl.operations.arguments import valid_ledger_id
 from bkctl.operations.files import require_new_file
 from bkctl.operations.ledgers.impact import LedgerImpact, measure_impact
-from bkctl.operations.metadata.identity import current_instance_id, require_instance_id
+from bkctl.operations.metadata.identity import require_instance_id
 from bkctl.operations.metadata.recording import undo_scope
 from bkctl.operations.progress import ProgressCallback, notify, report_step
 from bkctl.streams.owners import describe_streams
@@ -72,7 +72,7 @@ async def plan_deletion(
         if isinstance(found, MetadataSerializationError):
             corrupt.append(ledger_id)
 
-    instance_id = await current_instance_id(store)
+    instance_id = await store.instance_id()
     impact = await measure_impact(store, [each for each in unique if not isinstance(each, str)], remember)
     if segments := [owner for owner in impact.streams.values() if owner.segment is not None]:
         notify(

@@ -56,7 +56,9 @@ async def read_live_backup(tree: MetadataTree, uri: ServiceUri, manager: Manager
     instance_id = await read_instance_id(tree, uri.root)
     namespaces, unsearched = await find_namespaces(tree, uri.root)
     now = datetime.fromtimestamp(time.time(), UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
-    head = Head(now, uri.root, manager, instance_id, uri.text, namespaces)
+    stat = await tree.exists(f"{uri.root}/INSTANCEID")
+    created_ms = None if stat is None else stat.ctime_ms
+    head = Head(now, uri.root, manager, instance_id, uri.text, namespaces, created_ms=created_ms)
     in_streams: set[int] = set()
     nodes = partial(_walk, tree, uri.root, manager, namespaces, in_streams)
     return BackupSource(head, nodes, unsearched, in_streams, ShardCheck(tree, uri.root))

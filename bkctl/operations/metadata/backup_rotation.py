@@ -4,8 +4,8 @@ Invariants:
 
 1. Nothing is deleted before the new backup is synced and has been read back.
 2. A file is deleted only if it is an intact backup of this cluster whose name is the one that its header
-   yields. A renamed backup therefore stays. The cluster is identified by instance id and URI together,
-   because a cluster that was restored from a backup has the same instance id.
+   yields. A renamed backup therefore stays. The cluster is identified by its instance id. A restored copy has
+   the same id, so a backup from another address must also show the same creation time of that id.
 3. Only intact backups count towards the number to keep.
 4. Only backups older than the new one count or are deleted, so concurrent runs cannot delete each other's.
 5. A new backup is younger than all that exist, whatever the clock shows. If its time is not the latest, its
@@ -24,6 +24,7 @@ from hashlib import sha256
 from pathlib import Path
 
 from bkctl.errors import BadInputError, BkctlError, CorruptDataError, NotFoundError
+from bkctl.formats import service_uri
 from bkctl.formats.metadata_backup import Head, StoredNode
 from bkctl.operations.files import sync_directory
 from bkctl.operations.metadata.backup import BackupSource
@@ -51,6 +52,23 @@ def backup_name(head: Head) -> str:
 
 def _cluster_tag(head: Head) -> str:
     return sha256(f"{head.instance_id} {head.metadata_uri}".encode()).hexdigest()[:8]
+
+
+def _is_same_cluster(head: Head, other: Head) -> bool:
+    if head.instance_id != other.instance_id:
+        return False
+    if head.metadata_uri == other.metadata_uri:
+        return True
+    return bool(head.created_ms) and _origin(head) == _origin(other)
+
+
+def _origin(head: Head) -> tuple[object, ...]:
+    """Return what distinguishes a cluster from its copies. A copied SQLite file keeps the creation time."""
+    try:
+        file = service_uri.parse(head.metadata_uri).path
+    except BadInputError:
+        return (head.metadata_uri,)
+    return head.created_ms, head.root, file and Path(file).resolve()
 
 
 async def rotate_backups(
@@ -153,11 +171,14 @@ def _ordered_files(head: Head, directory: Path) -> list[tuple[int, Path]]:
     found, tag = [], _cluster_tag(head)
     for path in directory.glob("metadata-*"):
         match = _NAME.fullmatch(path.name)
-        if match is None or match["cluster"] != tag or not path.is_file() or path.is_symlink():
+        if match is None or not path.is_file() or path.is_symlink():
             continue
-        order_ms = None
+        other = None
         with suppress(BkctlError):  # `_is_replaceable` reports it
-            order_ms = None if match["partial"] else read_head(path).order_ms
+            other = None if match["partial"] else read_head(path)
+        if match["cluster"] != tag and (other is None or not _is_same_cluster(head, other)):
+            continue
+        order_ms = None if other is None else other.order_ms
         with suppress(ValueError):  # not a date
             found.append((_time_ms(match["time"]) if order_ms is None else order_ms, path))
     return sorted(found)
@@ -180,8 +201,7 @@ def _older_files(head: Head, directory: Path, progress: ProgressCallback | None)
 def _is_replaceable(path: Path, new: BackupSource) -> bool:
     """Return whether the file is a backup that `new` succeeds. Raises BkctlError if it needs attention."""
     head = read_head(path)
-    same_cluster = (head.instance_id, head.metadata_uri) == (new.head.instance_id, new.head.metadata_uri)
-    if not same_cluster or backup_name(head) != path.name:
+    if not _is_same_cluster(head, new.head) or backup_name(head) != path.name:
         return False
     unsearched = tuple(f"{node}/" for node in new.unsearched)
     for namespace in head.namespaces or ():

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 from bkctl.errors import BadInputError, CorruptDataError, NoNodeError, NotFoundError
 from bkctl.formats import ledger_metadata
 from bkctl.formats.ledger_path import ledger_path
-from bkctl.operations.metadata.identity import current_instance_id, require_instance_id
+from bkctl.operations.metadata.identity import require_instance_id
 from bkctl.runtime.files import replace_file
 from bkctl.types import LedgerId
 
@@ -72,7 +72,7 @@ async def plan_import(
     from bkctl.operations.metadata.restore import import_ledger_metadata
 
     data = read_metadata(file)
-    instance_id = await current_instance_id(client.metadata)
+    instance_id = await client.metadata.instance_id()
     step = await import_ledger_metadata(client, ledger_id, data, update=update, apply=False)
     return MetadataImportPlan(ledger_id, update, step, data, instance_id)
 

@@ -19,6 +19,7 @@ from bkctl.formats.service_uri import ServiceUri
 from bkctl.metadata.api import ANY_VERSION, MetadataTree
 from bkctl.metadata.bookie_nodes import no_cluster
 from bkctl.metadata.cluster import read_instance_id
+from bkctl.metadata.identity import identify
 from bkctl.metadata.ledgers import LedgerManager
 from bkctl.metadata.migration_flag import MigrationFlag
 from bkctl.metadata.migration_guard import guard_of
@@ -222,10 +223,12 @@ async def _open_stores(
     exits: AsyncExitStack, metadata_uri: str, target: str, settings: "ClientSettings | None"
 ) -> _Stores:
     async def open_unguarded(uri: ServiceUri) -> _Store:
-        guard = guard_of(new_tree(uri, settings))
+        checked = new_tree(uri, settings)
+        guard = guard_of(checked)
         assert guard is not None
         tree = await exits.enter_async_context(tree_session(guard.source))
         await tree.sync(uri.root)
+        checked.admit(await identify(tree, uri.root))
         return _Store(tree, uri.root)
 
     uri = service_uri.parse(metadata_uri)

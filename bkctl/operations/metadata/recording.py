@@ -23,6 +23,7 @@ from bkctl.metadata.wrapped_tree import WrappedTree
 
 if TYPE_CHECKING:
     from bkctl.client.settings import ClientSettings
+    from bkctl.metadata.identity import ClusterCheck
     from bkctl.metadata.store import MetadataStore
     from bkctl.operations.metadata.undo_log import UndoLogWriter
     from bkctl.operations.progress import ProgressCallback
@@ -151,6 +152,7 @@ def new_undo_log_tree(
     settings: "ClientSettings | None" = None,
     *,
     create: bool = False,
+    check: "ClusterCheck | None" = None,
     command: str | None = None,
     rollback_hint: str | None = None,
     progress: "ProgressCallback | None" = None,
@@ -159,7 +161,7 @@ def new_undo_log_tree(
     from bkctl.client.factory import new_tree
 
     parsed = service_uri.parse(uri)
-    tree = new_tree(parsed, settings, create=create)
+    tree = new_tree(parsed, settings, create=create, check=check)
     return UndoLogTree(
         tree, uri, parsed.root, command=command, rollback_hint=rollback_hint, progress=progress
     )

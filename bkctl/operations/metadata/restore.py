@@ -45,6 +45,7 @@ from bkctl.operations.metadata.steps import (
 )
 from bkctl.operations.metadata.streams import data_of, namespace_of, restore_stream_nodes, write_stream
 from bkctl.operations.progress import ProgressCallback, report_step
+from bkctl.streams.binding import is_in_same_store
 from bkctl.streams.discovery import binding_in, read_stream
 from bkctl.streams.owners import owners_in, segments_in, stream_at
 from bkctl.streams.store import require_transactions
@@ -189,9 +190,7 @@ async def _count_missing_in_namespaces(
             (found,) = await tree.get_many([node.path])
             if found is None or (node.data and not found.data):
                 missing += 1
-            elif found.data not in (node.data, _rebind(node, backup, uri).data) and (
-                binding_in(node.data) or binding_in(found.data)
-            ):
+            elif _bindings_conflict(node.data, found.data, uri):
                 raise ConflictError(
                     f"{node.path} is in use by another cluster or application; restore the streams elsewhere "
                     "with --streams-under PATH"
@@ -235,8 +234,15 @@ def _rebind(node: StoredNode, backup: BackupSource, uri: ServiceUri) -> StoredNo
     with suppress(BadInputError):
         if set(_servers(service_uri.parse(backup.head.metadata_uri)).split(",")) == set(here.split(",")):
             return node
-    binding = replace(binding, servers=here, reader_servers=here, log_servers=here, reader_log_servers=here)
-    return node._replace(data=encode_binding(binding))
+    return node._replace(data=encode_binding(binding.with_servers(here)))
+
+
+def _bindings_conflict(saved: bytes, found: bytes, uri: ServiceUri) -> bool:
+    """Return whether one of two nodes is a binding, and the other is not that binding by any address."""
+    before, now = binding_in(saved), binding_in(found)
+    if before is None or now is None or before == now:
+        return before != now
+    return not is_in_same_store(now, uri) or before.with_servers("") != now.with_servers("")
 
 
 def _servers(uri: ServiceUri) -> str:

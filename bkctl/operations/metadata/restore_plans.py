@@ -12,11 +12,12 @@ from pathlib import Path
 from bkctl.client.bookkeeper import BookKeeper
 from bkctl.client.factory import new_tree
 from bkctl.client.settings import ClientSettings
-from bkctl.errors import BadInputError, ConflictError, NoClusterError, RefusedError
+from bkctl.errors import BadInputError, ConflictError, NoClusterError
 from bkctl.formats import service_uri
 from bkctl.formats.layout import layout_of
 from bkctl.formats.metadata_backup import Head, StoredNode
 from bkctl.metadata.cluster import read_instance_id, require_same_manager
+from bkctl.metadata.identity import require_same_cluster
 from bkctl.operations.metadata.backup import BackupSource
 from bkctl.operations.metadata.backup_file import open_backup, warn_of_missing_ledgers
 from bkctl.operations.metadata.nodes import RESTORABLE_KINDS
@@ -241,8 +242,7 @@ async def _restore_selection(
     apply: bool,
 ) -> tuple[RestoreStep, ...]:
     here, saved = await read_instance_id(client.metadata.tree, client.metadata.root), backup.head.instance_id
-    if here != saved:
-        raise RefusedError(f"{file} belongs to the cluster {saved}, but this cluster is {here}")
+    require_same_cluster(saved, here, str(file), "select that cluster")
     with report_step(progress, "nodes", None) as update:
         steps = await restore_part(
             client, backup, selection, apply=apply, progress=lambda done: update(done, f"{done:,}")

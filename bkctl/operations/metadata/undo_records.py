@@ -10,6 +10,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
+from bkctl.config.instances import lineage_of, read_replacements
 from bkctl.errors import BadInputError, CorruptDataError, NotFoundError, RefusedError
 from bkctl.formats.bounded_json import parse_json
 from bkctl.metadata.drivers.validation import check_write
@@ -93,13 +94,20 @@ def list_undo_records() -> list[UndoRecord]:
 
 
 def records_of_cluster(metadata_uri: str, instance_id: str | None) -> list[UndoRecord]:
-    """Return the records of one cluster, oldest first, and those that deleted a cluster at its URI."""
+    """Return the records of one cluster, oldest first, and those that deleted its predecessors."""
     return [
         record
         for record in list_undo_records()
         if record.belongs_to(metadata_uri, instance_id)
-        or (record.backup and record.metadata_uri == metadata_uri)
+        or (record.backup and _has_replaced(metadata_uri, instance_id, record))
     ]
+
+
+def _has_replaced(metadata_uri: str, instance_id: str | None, removal: UndoRecord) -> bool:
+    """Return whether a cluster has taken the place of the one that `removal` deleted."""
+    if instance_id and removal.instance_id and removal.instance_id in read_replacements():
+        return instance_id in lineage_of(removal.instance_id)
+    return removal.metadata_uri == metadata_uri  # earlier releases recorded no replacements
 
 
 def last_undo_record(metadata_uri: str, instance_id: str | None) -> UndoRecord:

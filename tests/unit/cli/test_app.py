@@ -218,8 +218,8 @@ def test_which_cluster_is_asked_once_and_plainly(bkctl: Bkctl) -> None:
         "bkctl: no cluster specified; use -u URI or -c FILE, set BKCTL_METADATA_URI,"
         " or start one: bkctl cluster up -d\n"
     )
-    bkctl("context", "add", "prod", "zk://h1:2181/ledgers")
-    bkctl("context", "add", "test", "zk://h2:2181/ledgers")
+    bkctl("context", "add", "prod", "sqlite:///nonexistent/prod.db")
+    bkctl("context", "add", "test", "sqlite:///nonexistent/test.db")
     bkctl("context", "rm", "prod")
     assert bkctl("bookie", "list").err.endswith("or choose a context: bkctl context use NAME (test)\n")
 

@@ -1,4 +1,7 @@
-"""With two clusters, a command reaches only the one that the most specific selection names."""
+"""With two clusters, a command reaches only the one that the most specific selection names.
+
+The clusters are in two stores, in one store, or behind one address one after the other.
+"""
 
 import asyncio
 import io
@@ -19,14 +22,18 @@ from bkctl.cli.context import resolve_context
 from bkctl.cli.options import GlobalOptions
 from bkctl.cli.parameters import choices
 from bkctl.cli.traits import traits_of
+from bkctl.client import BlockingBookKeeper
 from bkctl.config.contexts import Context, edit_contexts
-from bkctl.errors import RefusedError
+from bkctl.errors import ConflictError, RefusedError, WrongClusterError
 from bkctl.metadata.drivers.sqlite_database import Database
+from bkctl.operations import BlockingBookKeeperAdmin
 from bkctl.security.child_process import child_bkctl
+from bkctl.streams import BlockingLogNamespace
 from tests.support.forking.process import path_with_bkctl, run_bkctl
 from tests.support.sweeps import sweep
 from tests.unit.cli.changing_commands import ROWS
 from tests.unit.cli.changing_fixtures import cluster, prepare_command  # noqa: F401 # a fixture
+from tests.unit.cli.changing_inputs import VALID
 from tests.unit.cli.declared_traits import NODES
 
 OPTIONS = ("-u", "-C", "-c")
@@ -100,6 +107,28 @@ class TwoClusters:
 
     def changed(self):
         return [name for name in self.uris if self._nodes(name) != self._before]
+
+    def add_context(self, name, uri, *options):
+        assert self.bkctl("context", "add", name, uri, "--replace", *options).code == 0
+
+    def is_first_store_unchanged(self):
+        return self._nodes("meant") == self._before
+
+    def redirect(self):
+        """Put another cluster with the same ledgers behind the address of `meant`."""
+        with self._open("meant") as store, store:
+            store.execute("UPDATE node SET data = ? WHERE path = '/ledgers/INSTANCEID'", [b"another"])
+        self._before = self._nodes("meant")
+
+    def share_store(self):
+        """Make `other` an empty cluster in the store of `meant`, which owns the namespace /logs."""
+        uri = self.uris["other"] = f"{self.uris['meant']}?root=/other/ledgers"
+        assert self.bkctl("cluster", "init", "-u", uri).code == 0
+        self.add_context("other", uri)
+        (self._directory / "other.conf").write_text(f"metadataServiceUri={uri}\n")
+
+    def changed_roots(self):
+        return {path.split("/")[1] for path, _ in self._nodes("meant").items() ^ self._before.items()}
 
     def value(self, way, name):
         if name and way.endswith(("-u", "URI")):
@@ -342,3 +371,129 @@ def test_an_empty_selection_allows_reads_of_a_changing_command_but_no_commit(two
     assert bkctl("autorecovery", "delay", "-C", "").code == 0
     commit = bkctl("log", "read", "orders", "--subscriber", "s", "-C", "")
     assert (commit.code, "nothing was changed" in commit.err) == (2, True)
+
+
+STREAM_CHANGES = [
+    *(f"{name} {ROWS[name].words}" for name in ROWS if name.startswith("log ") and name != "log bind"),
+    "log read orders --subscriber me", "log delete orders --dry-run",
+]  # fmt: skip
+STREAM_READS = ["log list", *(f"log {verb} orders" for verb in ("read", "tail", "show", "verify", "lag"))]
+ENTRY_POINTS = (BlockingBookKeeper, BlockingBookKeeperAdmin, BlockingLogNamespace)
+ON_EXISTING_CLUSTER = sorted(COMMANDS.keys() - {"metadata restore"})  # that is prepared with an empty store
+
+
+@sweep(
+    ("line", "way"),
+    list(itertools.product(STREAM_CHANGES + STREAM_READS, (*OPTIONS, "use", "current"))),
+    every=6,
+)
+def test_a_stream_command_rejects_the_namespace_of_another_cluster_in_its_store(two, cluster, line, way):  # noqa: F811
+    two.share_store()
+    result = two.run(cluster.words(line), {way: "other"})
+    assert (result.code, "are in the cluster at /ledgers" in result.err) == (4, True), result
+    assert two.changed_roots() == {"other"}
+
+
+def test_each_cluster_of_a_store_has_its_own_namespace(two):
+    two.share_store()
+    for selection in {"uri": two.uris["other"]}, {"context": "other"}:
+        with pytest.raises(WrongClusterError):
+            BlockingLogNamespace(**selection)
+        with pytest.raises(ConflictError):
+            BlockingLogNamespace(**selection, bind=True, servers="127.0.0.1:1")
+    assert two.bkctl("-C", "other", "log", "bind", "--servers", "127.0.0.1:1", "--force").code == 8
+    with BlockingLogNamespace(path="/other/logs", context="other", bind=True) as logs:
+        assert logs.create("orders")
+    assert (two.run(DELETE, {"-C": "other"}).code, two.changed_roots()) == (3, {"other"})
+
+
+@sweep("command", ON_EXISTING_CLUSTER, every=12)
+def test_every_changing_command_rejects_another_cluster_at_the_address_of_its_context(two, cluster, command):  # noqa: F811
+    words = [word for word in two.prepare(command) if word not in ("-u", two.uris["meant"])]
+    two.add_context("meant", two.uris["meant"])
+    two.redirect()
+    files = cluster.files()
+    for way in "-C", "current":
+        result = two.run(words, {way: "meant"})
+        assert (result.code, "bkctl context accept meant another" in result.err) == (4, True), result
+    assert (two.is_first_store_unchanged(), cluster.files()) == (True, files)
+
+
+@sweep(
+    "command",
+    [name for name in ON_EXISTING_CLUSTER if traits_of(COMMANDS[name].command).applies("--read-only")],
+    every=12,
+)
+def test_every_changing_command_respects_protection_through_another_spelling(two, command):
+    words = two.prepare(command)
+    two.add_context("meant", two.uris["meant"], "--protect")
+    result = two.bkctl("-u", f"{two.uris['meant']}?root=/ledgers", *words)
+    assert (result.code, "context 'meant' protects it" in result.err) == (4, True), result
+    assert two.is_first_store_unchanged()
+
+
+@pytest.mark.parametrize(
+    "command", [name for name in VALID if name.startswith(("index ", "journal ", "bookie format"))]
+)
+def test_the_files_of_a_protected_cluster_are_protected_whatever_is_selected(two, cluster, command):  # noqa: F811
+    if command == "index compact":
+        (cluster.work / "f/ledgers/current/locations").mkdir()
+    two.add_context("meant", two.uris["meant"], "--protect")
+    two.share_store()
+    before = cluster.files()
+    for dry_run in "", "--dry-run":
+        result = two.run(cluster.words(f"{command} {VALID[command]} {dry_run}"), {"-C": "other"})
+        assert (result.code, "context 'meant' protects it" in result.err) == (4, True), result
+    assert cluster.files() == before
+
+
+def test_another_cluster_can_be_read_with_a_warning_and_changed_once_it_is_accepted(two):
+    two.add_context("meant", two.uris["meant"])
+    two.redirect()
+    read = two.bkctl("ledger", "list")
+    assert (read.code, read.err.count("warning: context 'meant' belongs to")) == (0, 1)
+    assert two.bkctl("log", "read", "orders", "--subscriber", "me").code == 4
+    assert two.run_in_top(DELETE, {"current": "meant"}).code == 4
+    assert two.bkctl("context", "accept", "meant", "mistyped").code == 4
+    assert two.is_first_store_unchanged()
+    lines = f"{shlex.join(DELETE)} || context accept meant another && {shlex.join(DELETE)}"
+    assert (two.bkctl("repl", "-C", "meant", "-e", lines).code, two.is_first_store_unchanged()) == (0, False)
+
+
+def test_a_context_of_an_earlier_release_only_warns(two):
+    first = two.bkctl("-C", "meant", "autorecovery", "delay", "5")
+    assert (first.code, "bkctl context accept meant" in first.err) == (0, True)
+    two.redirect()
+    second = two.bkctl("-C", "meant", *DELETE)
+    assert (second.code, "but this cluster is another" in second.err) == (0, True)
+    BlockingBookKeeper(context="meant").close()
+
+
+@pytest.mark.parametrize("way", [*OPTIONS, *DEFAULTS])
+def test_an_open_shell_rejects_another_cluster_at_its_address(two, monkeypatch, way):
+    def lines():
+        two.redirect()
+        yield shlex.join(DELETE)
+
+    monkeypatch.setattr("bkctl.cli.commands.repl.app._stdin_lines", lines)
+    assert (two.run(["repl"], {way: "meant"}).code, two.is_first_store_unchanged()) == (4, True)
+
+
+def test_a_read_only_shell_also_restricts_an_external_command_on_another_cluster(two):
+    with patch.dict(os.environ, PATH=path_with_bkctl()):
+        line = f"!bkctl -C other {shlex.join(DELETE)}"
+        result = run_bkctl(["--read-only", "-C", "meant", "repl", "-e", line], capture_output=True)
+    assert (result.returncode, two.changed()) == (4, [])
+
+
+@pytest.mark.parametrize("connect", ENTRY_POINTS)
+def test_the_library_rejects_another_cluster_at_an_address(two, cluster, connect):  # noqa: F811
+    uri, (instance_id,) = two.uris["meant"], cluster.words("{instance_id}")
+    two.add_context("meant", uri)
+    connect(context="meant", instance_id=instance_id).close()
+    two.redirect()
+    with pytest.raises(WrongClusterError, match="bkctl context accept meant another"):
+        connect(context="meant")
+    with pytest.raises(WrongClusterError, match=instance_id):
+        connect(uri, instance_id=instance_id)
+    connect(uri, instance_id="another").close()

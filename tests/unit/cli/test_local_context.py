@@ -10,7 +10,7 @@ from bkctl.config.contexts import read_contexts
 from bkctl.localcluster.state import state_path
 from tests.unit.cli.conftest import Bkctl
 
-PROD = "zk://a:2181/ledgers"
+PROD = "sqlite:///nonexistent/prod.db"
 GONE = {"pid": 1, "started": 1.0}  # the process of that number is another one now
 
 

@@ -12,7 +12,8 @@ from bkctl.client.replication import Replication, RequestedReplication
 from bkctl.errors import NotEnoughBookiesError
 from bkctl.formats import service_info, service_uri
 from bkctl.formats.service_info import BOOKIE_RPC, BookieServiceInfo, Endpoint
-from bkctl.streams.namespace import LogNamespace, bind_namespace
+from bkctl.streams.binding import bind_namespace
+from bkctl.streams.namespace import LogNamespace
 from bkctl.streams.recovery import LedgerShape
 from bkctl.streams.writer import WriterOptions
 from tests.unit.client.fake_cluster import FakeCluster

@@ -19,9 +19,9 @@ from bkctl.operations.metadata.backup import BackupSource, read_live_backup
 from bkctl.operations.metadata.changes import RecordedChange
 from bkctl.operations.metadata.restore import BackupContents, count_missing_nodes, restore_all, scan_backup
 from bkctl.streams import transactions
+from bkctl.streams.binding import bind_namespace
 from bkctl.streams.discovery import read_stream
 from bkctl.streams.lock import WriterLock
-from bkctl.streams.namespace import bind_namespace
 from bkctl.streams.retention import Upkeep
 from bkctl.streams.store import StreamStore
 from bkctl.types import EntryId, LedgerId, LedgerMetadata

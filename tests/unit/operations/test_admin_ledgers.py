@@ -137,7 +137,7 @@ async def test_plans_and_records_of_another_cluster_are_refused(uri: str, tmp_pa
     await add_ledgers(other_uri, 1)
     async with await BookKeeperAdmin.connect(uri) as admin, await BookKeeperAdmin.connect(other_uri) as other:
         plan = await admin.plan_ledger_deletion(ledger_ids)
-        with pytest.raises(RefusedError, match="the plan is for the cluster"):
+        with pytest.raises(RefusedError, match="the plan belongs to the cluster"):
             await other.delete_ledgers(plan)
         record = (await admin.delete_ledgers(plan)).undo_record
         assert record is not None

@@ -14,7 +14,7 @@ from bkctl.operations import BlockingBookKeeperAdmin, BookKeeperAdmin, Progress
 from bkctl.operations.metadata.recording import new_undo_log_tree, undo_scope
 from bkctl.operations.metadata.undo_log import UndoLogWriter
 from bkctl.operations.metadata.undo_records import list_undo_records, read_changes
-from bkctl.streams.namespace import bind_namespace
+from bkctl.streams.binding import bind_namespace
 from bkctl.streams.store import StreamStore
 from bkctl.types import MetadataState
 from tests.unit.operations.sqlite_cluster import (
@@ -147,7 +147,7 @@ async def test_a_deleted_ledger_returns_from_a_backup_or_from_its_exported_metad
     async with await BookKeeperAdmin.connect(other_uri) as other:
         with pytest.raises(RefusedError, match="belongs to the cluster"):
             await other.partial_restore(restore)
-        with pytest.raises(RefusedError, match="the plan is for the cluster"):
+        with pytest.raises(RefusedError, match="the plan belongs to the cluster"):
             await other.import_ledger_metadata(import_)
 
 

@@ -157,12 +157,15 @@ def start(
         loaded = replace(local, settings=settings).load(force_read_only=force_read_only)
     except BadInputError as error:
         raise BookieStartError(str(error), BookieExitCode.CONFIGURATION) from error
+    on_ready = None
     if standalone is not None:
-        standalone.init_metadata(loaded)
+        instance_id = standalone.init_metadata(loaded)
+        on_ready = with_global_options(partial(announce_standalone, standalone, instance_id))
+    elif local.conf is None or global_options().context:
+        _require_cluster_of_context()
     if pid_file is not None:
         _take_pid_file(pid_file)
     try:
-        on_ready = with_global_options(partial(announce_standalone, standalone)) if standalone else None
         code = run_bookie(loaded, replay_bar(), on_ready)
     finally:
         if pid_file is not None:
@@ -268,6 +271,7 @@ def erase_bookie(
     RefusedError unless the user agrees. With `accepts_loss`, the user has agreed in advance, so the other
     replicas are only listed and not read.
     """
+    from bkctl.cli.cluster_check import require_unprotected_directories
     from bkctl.cli.shared.impact import assess_replicas
     from bkctl.operations.bookies.control import resolve_own_bookie_id
     from bkctl.operations.bookies.cookies import forget_cookie
@@ -275,6 +279,7 @@ def erase_bookie(
 
     identity = resolve_own_bookie_id(loaded)
     require_changes_allowed()
+    require_unprotected_directories(map(Path, _directories(loaded)))
     run(check_stopped(loaded.metadata_uri, identity, loaded.zk_timeout_ms))
 
     def confirm_erasure(directories: list[str]) -> None:
@@ -378,6 +383,18 @@ def show(bookie_id: Annotated[str, typer.Argument(metavar="BOOKIE", help="Bookie
 
 def _directories(settings: "BookieSettings") -> list[str]:
     return [*settings.journal_directories, *settings.ledger_directories, *settings.index_directories]
+
+
+def _require_cluster_of_context() -> None:
+    """Keep a new bookie, which has no cookie to compare, from joining another cluster than its context's."""
+    target = global_options().target
+    if target is not None and target.pin.context and target.pin.instance_id:
+        from bkctl.cli.cluster_probe import verify_target
+
+        try:
+            verify_target()
+        except RefusedError as error:
+            raise BookieStartError(str(error), BookieExitCode.METADATA) from error
 
 
 def _take_pid_file(path: Path) -> None:

@@ -11,6 +11,7 @@ import shlex
 
 from bkctl.cli.confirm import note
 from bkctl.cli.context import resolve_context
+from bkctl.cli.local_context import adopt_local_cluster
 from bkctl.cli.options import global_options
 from bkctl.config.bookie import BookieSettings
 from bkctl.config.contexts import Context, edit_contexts
@@ -92,16 +93,16 @@ def _explain_joining(context: Context) -> None:
     note(f"joining the cluster of {cluster} with the default settings; {alone}")
 
 
-def announce_standalone(standalone: Standalone) -> None:
+def announce_standalone(standalone: Standalone, instance_id: str) -> None:
     """Make the bookie's cluster available as a context, and print how to use it."""
-    option = _add_context(standalone.metadata_uri)
+    option = _add_context(standalone.metadata_uri, instance_id)
     note(f"standalone bookie: its data and settings are in {standalone.directory}; stop it with Ctrl-C")
     note("to use it, run in another terminal:")
     note(f"    seq 3 | bkctl ledger write{option}")
     note(f"    bkctl ledger read 0{option}  # use the id that the write printed")
 
 
-def _add_context(uri: str) -> str:
+def _add_context(uri: str, instance_id: str) -> str:
     """Add the context, and select it if no cluster is selected. Return the option that commands need."""
     by_uri = f" -u {shlex.quote(uri)}"
     overridden = os.environ.get("BKCTL_METADATA_URI") or os.environ.get("BKCTL_CONTEXT")
@@ -112,6 +113,8 @@ def _add_context(uri: str) -> str:
             selects = contexts.current is None and not overridden
             if selects:
                 contexts.current = _CONTEXT
+        if instance_id:
+            adopt_local_cluster(uri, instance_id)
     except (BkctlError, OSError) as error:  # the bookie works without a context
         note(f"warning: cannot add the context '{_CONTEXT}': {error}")
         return by_uri

@@ -18,7 +18,7 @@ from bkctl.cli.render import Column, emit
 from bkctl.cli.rows.options import has_row_options
 from bkctl.cli.shared.cluster_identity import identity_row
 from bkctl.cli.traits import Traits
-from bkctl.config.contexts import read_contexts
+from bkctl.config.contexts import Context, read_contexts
 from bkctl.errors import RefusedError
 
 app = CommandGroup("Inspect a cluster, or run one on this machine.")
@@ -115,6 +115,8 @@ def down(
 
     If the cluster was started without --dir, its data is deleted.
     """
+    from bkctl.cli.cluster_check import require_unprotected
+    from bkctl.cli.cluster_probe import probe_instance_id, verify_target
     from bkctl.cli.local_context import leave_context, report_previous_context
     from bkctl.localcluster.state import directory_of, finish_shutdown, read_state, stop_cluster
 
@@ -124,6 +126,9 @@ def down(
         if context.read_only:
             raise RefusedError(f"cluster '{context.name}' is read-only here, so it keeps running")
         directory = directory_of(context.metadata_uri)
+        verify_target()
+    elif instance_id := probe_instance_id(Context("", read_state(directory.absolute()).metadata_uri)):
+        require_unprotected(instance_id)
     directory = directory.absolute()
     state = read_state(directory)
     data = "deletes" if state.temporary else "keeps"

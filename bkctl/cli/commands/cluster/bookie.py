@@ -71,7 +71,7 @@ def add() -> None:
     """
     from bkctl.localcluster.control import Action, require_supervisor, send_request
 
-    directory, state = _local_cluster(metadata_uri_to_change(stored=False))
+    directory, state = _local_cluster_to_change()
     with precondition():
         require_supervisor(directory, state)
     preview(f"adds bookie {len(state.bookies) + 1} to the local cluster in {directory}")
@@ -123,7 +123,7 @@ async def _follow(path: Path, log: BinaryIO) -> None:
 def _apply(verb: str, names: list[str]) -> None:
     from bkctl.localcluster.control import Action, bookie_number, require_supervisor, send_request
 
-    directory, state = _local_cluster(metadata_uri_to_change(stored=False))
+    directory, state = _local_cluster_to_change()
     numbers = list(dict.fromkeys(bookie_number(state, name) for name in names))
     bookie_ids = ", ".join(state.bookies[number - 1].bookie_id for number in numbers)
     with precondition():
@@ -144,6 +144,14 @@ def _emit(state: "ClusterState", numbers: list[int], outcome: str) -> None:
             for number in numbers
         ]
         emit("LocalBookieList", rows, _COLUMNS)
+
+
+def _local_cluster_to_change() -> "tuple[Path, ClusterState]":
+    from bkctl.cli.cluster_probe import verify_target
+
+    found = _local_cluster(metadata_uri_to_change(stored=False))
+    verify_target()
+    return found
 
 
 def _local_cluster(uri: str) -> "tuple[Path, ClusterState]":

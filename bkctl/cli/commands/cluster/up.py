@@ -18,9 +18,10 @@ from bkctl.cli.context import announce_current_context
 from bkctl.cli.description import emit_status
 from bkctl.cli.event_loop import termination_signals
 from bkctl.cli.exit_codes import ExitCode
-from bkctl.cli.local_context import enter_context, leave_context, report_previous_context
+from bkctl.cli.local_context import adopt_local_cluster, enter_context, leave_context, report_previous_context
 from bkctl.cli.options import global_options
 from bkctl.cli.render import Column
+from bkctl.client.factory import fetch_instance_id
 from bkctl.config.contexts import read_contexts
 from bkctl.errors import BookieStartError, NotFoundError
 from bkctl.localcluster.cluster import (
@@ -65,6 +66,7 @@ async def run_cluster(directory: Path, state: ClusterState, *, autorecovery: boo
 
     async def keep_running() -> None:
         await cluster.start()
+        adopt_local_cluster(state.metadata_uri, await fetch_instance_id(state.metadata_uri) or "")
         with accepting_requests(directory) as inbox:
             save(ready=True)
             _announce(directory, state)

@@ -3,6 +3,7 @@
 import sys
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import aclosing
+from functools import cached_property
 from typing import TYPE_CHECKING, Annotated
 
 import typer
@@ -20,6 +21,7 @@ from bkctl.runtime.text import count_of
 from bkctl.runtime.timestamps import iso_time, now_ms
 
 if TYPE_CHECKING:
+    from bkctl.cli.shared.health_mutes import Mutes
     from bkctl.monitoring.snapshot import Problem, Snapshot
 
 _Problems = Mapping[tuple[str, str], "Problem"]  # by code and subject
@@ -115,18 +117,23 @@ class _Wait:
         bookie_ids: Collection[str],
         allow_warnings: bool,
     ) -> None:
-        from bkctl.cli.shared.health_mutes import read_mutes
-
         self._writer = writer
         self._codes = codes
         self._fail_on = fail_on
         self._allow_warnings = allow_warnings
-        self._muted = read_mutes(metadata_uri(), now_ms())
         self._bookie_ids = bookie_ids
         self._known: _Problems = {}
         self._unknown: dict[str, str] = {}
         self._explained: set[str] = set()
         self._snapshot: Snapshot | None = None
+
+    @cached_property
+    def _muted(self) -> "Mutes":
+        """The mutes of the cluster, which is known only after the first poll."""
+        from bkctl.cli.cluster_check import reached_instance_id
+        from bkctl.cli.shared.health_mutes import read_mutes
+
+        return read_mutes(metadata_uri(), reached_instance_id(), now_ms())
 
     async def until_healthy(self, refresh_s: float) -> str | None:
         """Wait until the cluster is healthy, or return the code of `fail_on` that appeared.

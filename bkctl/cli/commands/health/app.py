@@ -184,16 +184,23 @@ def _nagios(mute: list[str], unmute: list[str], *, no_ledgers: bool) -> int:
 
 
 def _report(mute: list[str], unmute: list[str], *, no_ledgers: bool) -> HealthReport:
-    from bkctl.cli.shared.health_mutes import change_mutes, read_mutes
+    from bkctl.cli.cluster_check import reached_instance_id
+    from bkctl.cli.shared.health_mutes import change_mutes, parse_mutes, read_mutes
     from bkctl.cli.shared.snapshots import take_snapshot
 
     uri, time_ms = metadata_uri(), now_ms()
-    mutes = change_mutes(uri, mute, unmute, time_ms) if mute or unmute else read_mutes(uri, time_ms)
-    snapshot: Snapshot | None
+    changes = parse_mutes(mute, unmute, time_ms)
+    snapshot: Snapshot | None = None
     try:
         snapshot = run(take_snapshot(ledgers=not no_ledgers))
     except (MetadataUnreachableError, MetadataLostError, MetadataMigrationError) as error:
-        return build_report(None, (unreachable_problem(error),), mutes)
+        unreachable = unreachable_problem(error)
+    finally:  # the session has shown which cluster the mutes are for
+        if changes:
+            change_mutes(uri, reached_instance_id(), changes, time_ms)
+    mutes = read_mutes(uri, reached_instance_id(), time_ms)
+    if snapshot is None:
+        return build_report(None, (unreachable,), mutes)
     return replace(build_report(snapshot, snapshot.problems, mutes), stopped=stopped_bookies(snapshot))
 
 

@@ -2,8 +2,7 @@
 
 from pathlib import Path
 
-from bkctl.cli.confirm import require_changes_allowed
-from bkctl.cli.dry_run import check_offline_change
+from bkctl.cli.dry_run import check_offline_change, require_files_writable
 from bkctl.cli.options import is_dry_run
 from bkctl.cli.progress import counting_progress
 from bkctl.cli.render import Column, Row, emit
@@ -39,7 +38,7 @@ def compact(local: StorageOptions) -> None:
     check_offline_change(directories)
     sizes = [*map(_data_bytes, found)]
     if not is_dry_run():
-        require_changes_allowed()
+        require_files_writable(directories)
         with (
             exclusive_access(directories, databases=False),
             counting_progress("compacting", "indexes", len(found)) as counted,

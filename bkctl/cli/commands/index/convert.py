@@ -5,8 +5,8 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from bkctl.cli.confirm import confirm_change, note, require_changes_allowed
-from bkctl.cli.dry_run import check_offline_change, precondition
+from bkctl.cli.confirm import confirm_change, note
+from bkctl.cli.dry_run import check_offline_change, precondition, require_files_writable
 from bkctl.cli.options import is_dry_run
 from bkctl.cli.progress import counting_progress
 from bkctl.cli.render import Column, Row, emit
@@ -89,7 +89,7 @@ def run_conversion(to: str, local: LocalBookie) -> list[Row]:
         with precondition():
             _require_convertible(planned, to)
         return _rows(directories, planned, to, "not changed", [])
-    require_changes_allowed()
+    require_files_writable(directories)
     with exclusive_access(directories, databases=True):
         backups = finish_interrupted(directories, OsFs())
         for backup in backups:

@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from bkctl.cli.app import CommandGroup
-from bkctl.cli.confirm import confirm_change, note, require_changes_allowed
-from bkctl.cli.dry_run import check_offline_change, precondition
+from bkctl.cli.confirm import confirm_change, note
+from bkctl.cli.dry_run import check_offline_change, precondition, require_files_writable
 from bkctl.cli.options import global_options, is_dry_run
 from bkctl.cli.progress import counting_progress
 from bkctl.cli.render import Column, Row, emit
@@ -313,7 +313,7 @@ def _rebuilt(
         check_offline_change(directories, allow_offline=True)
         work()
         return rows
-    require_changes_allowed()
+    require_files_writable(directories)
     with exclusive_access(directories, databases=True, allow_offline=True):
         confirm_change(plan)
         for number in chosen:

@@ -9,8 +9,8 @@ import typer
 
 from bkctl.cli.arguments import LedgerArguments, parse_ledger_ids, read_password
 from bkctl.cli.commands.index.convert import page_size
-from bkctl.cli.confirm import confirm_change, note, require_changes_allowed
-from bkctl.cli.dry_run import check_offline_change
+from bkctl.cli.confirm import confirm_change, note
+from bkctl.cli.dry_run import check_offline_change, require_files_writable
 from bkctl.cli.options import is_dry_run
 from bkctl.cli.progress import counting_progress
 from bkctl.cli.render import Column, Row, emit
@@ -94,7 +94,7 @@ def run_files_rebuild(
         )
     check_offline_change(directories)
     if not dry_run:
-        require_changes_allowed()
+        require_files_writable(directories)
     state = "not changed"
     with nullcontext() if dry_run else exclusive_access(directories, databases=False):
         with counting_progress("reading", "entries") as counted:

@@ -4,8 +4,8 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from bkctl.cli.confirm import confirm_change, note, require_changes_allowed
-from bkctl.cli.dry_run import check_offline_change
+from bkctl.cli.confirm import confirm_change, note
+from bkctl.cli.dry_run import check_offline_change, require_files_writable
 from bkctl.cli.options import is_dry_run
 from bkctl.cli.progress import counting_progress
 from bkctl.cli.render import Column, Row, emit
@@ -89,7 +89,7 @@ def replay(
         emit("JournalReplay", [_row(found, "not replayed") for found in plans], _COLUMNS)
         _raise_damage([found for found in plans if found.obstacle or not skip_damaged])
         return
-    require_changes_allowed()
+    require_files_writable(directories)
     with exclusive_access(directories, databases=False):
         with counting_progress("reading", "records", total_bytes) as counted:
             plans = journal_replay.plan(directories, fs, counted)

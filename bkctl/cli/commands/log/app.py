@@ -27,7 +27,7 @@ from bkctl.cli.event_loop import run
 from bkctl.cli.options import global_options, is_dry_run
 from bkctl.cli.render import Column, Row, RowWriter, emit
 from bkctl.cli.traits import Traits
-from bkctl.errors import BkctlError, CorruptDataError
+from bkctl.errors import BadInputError, BkctlError, CorruptDataError
 from bkctl.runtime.timestamps import iso_time
 
 if TYPE_CHECKING:
@@ -76,18 +76,37 @@ def bind(
     path: Annotated[
         str, typer.Argument(metavar="[PATH]", help="The path of the namespace in the metadata store.")
     ] = "/logs",
+    servers: Annotated[
+        str | None,
+        typer.Option(
+            "--servers",
+            metavar="LIST",
+            help="The ZooKeeper servers as Java clients reach them. Default: those of the metadata URI.",
+        ),
+    ] = None,
+    force: Annotated[
+        bool,
+        typer.Option("--force", help="With --servers: do not check where the previous servers lead."),
+    ] = False,
 ) -> None:
     """Create a namespace, which is a metadata path that holds streams.
 
     `bkctl log bind`
     `bkctl log bind /messaging/logs`
+    `bkctl log bind --servers zk1:2181,zk2:2181`
 
     It is not an error if the namespace exists. The ledgers of its streams are stored in this cluster. Apache
-    DistributedLog clients open it as distributedlog://SERVERS/PATH.
+    DistributedLog clients open it as distributedlog://SERVERS/PATH, and then connect to the servers in its
+    binding. Give --servers if you use a tunnel, or to correct an existing binding.
     """
+    if force and servers is None:
+        raise BadInputError("--force needs --servers")
     uri = metadata_uri_to_change()
-    row = run(_bind(uri, path))
-    confirm.preview(f"binds the stream namespace {path} to the ledgers of {uri}")
+    row = run(_bind(uri, path, servers, force=force))
+    through = "" if servers is None else f", with the servers {row['servers']}"
+    confirm.preview(f"binds the stream namespace {path} to the ledgers of {uri}{through}")
+    if servers is not None:
+        confirm.note(f"Java clients will connect to {row['servers']}")
     emit_sentences("LogNamespace", [row], _BINDING_COLUMNS, _binding_sentence)
 
 
@@ -190,18 +209,18 @@ def delete(
     note_undo_time(namespace)
 
 
-async def _bind(uri: str, path: str) -> Row:
+async def _bind(uri: str, path: str, servers: str | None, *, force: bool) -> Row:
     from bkctl.formats import service_uri
     from bkctl.metadata.bookie_nodes import no_cluster
     from bkctl.metadata.cluster import read_layout
-    from bkctl.streams.namespace import bind_namespace
+    from bkctl.streams.binding import bind_namespace
 
     parsed = service_uri.parse(uri)
     async with metadata_tree(uri) as tree:
         await tree.open()
         if not parsed.pulsar and await read_layout(tree, parsed.root) is None:
             raise no_cluster(parsed.root)
-        binding = await bind_namespace(tree, parsed, path, dry_run=is_dry_run())
+        binding = await bind_namespace(tree, parsed, path, servers=servers, force=force, dry_run=is_dry_run())
     return {"namespace": path.rstrip("/"), "servers": binding.servers, "ledgers": binding.ledgers_path}
 
 

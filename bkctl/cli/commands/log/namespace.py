@@ -115,6 +115,8 @@ async def _bind_default(uri: str) -> None:
     async with metadata_store(uri, recorded=False) as store:
         if await bind_default_namespace(store.tree, service_uri.parse(uri)):
             note(f"created namespace {DEFAULT_PATH}")
+            if servers := store.uri.servers:
+                note(f"Java clients will connect to {servers}; to change that: bkctl log bind --servers LIST")
 
 
 def note_undo_time(namespace: str | None) -> None:
@@ -132,17 +134,14 @@ async def namespace_to_delete_from(namespace: str | None) -> "AsyncIterator[LogN
             yield logs
         return
     from bkctl.client.bookkeeper import client_over
-    from bkctl.streams.namespace import DEFAULT_PATH, LogNamespace, find_binding
+    from bkctl.streams.binding import find_binding, require_bound_to
+    from bkctl.streams.namespace import DEFAULT_PATH, LogNamespace
     from bkctl.streams.recovery import LedgerShape
 
     path = (namespace or DEFAULT_PATH).rstrip("/")
     async with metadata_store(metadata_uri_to_change()) as store:
         binding = await find_binding(store.tree, path)
-        # the same ids would refer to other ledgers in this cluster
-        if binding.ledgers_path.rstrip("/") != store.root:
-            raise RefusedError(
-                f"the ledgers of {path} are in the cluster at {binding.ledgers_path}; select it with -u"
-            )
+        await require_bound_to(store.tree, store.uri, path, binding)
         client = client_over(store)
         async with LogNamespace(client, store.tree, path, binding, LedgerShape()) as logs:
             yield logs

@@ -88,6 +88,8 @@ def repl(
         runner = stack.enter_context(shared_loop())
         store.session_cache = trees = SessionCache()
         try:
+            if reads_stdin:  # the first command may come much later
+                session.cluster.pin()
             code = run_texts(session, texts, source)
         finally:
             store.session_cache = None

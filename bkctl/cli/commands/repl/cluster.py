@@ -1,17 +1,20 @@
 """The cluster of a shell, which changes only through a command that is entered in that shell."""
 
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 
+from bkctl.cli.cluster_probe import probe_instance_id
 from bkctl.cli.confirm import note
 from bkctl.cli.context import resolve_context
 from bkctl.cli.options import GlobalOptions
 from bkctl.cli.shared.command_words import ParsedCommand
 from bkctl.config.contexts import Context, Contexts, Selection, read_contexts, select_context
 from bkctl.errors import BadInputError, BkctlError
+from bkctl.metadata.identity import ClusterCheck
 
 _ADD, _USE, _UP = ("context", "add"), ("context", "use"), ("cluster", "up")
-_CHANGING_CONTEXTS = (_ADD, _USE, _UP, ("context", "set"))
+_CHANGING_CONTEXTS = (_ADD, _USE, _UP, ("context", "set"), ("context", "accept"))
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,6 +48,19 @@ class ShellCluster:
         return None if self.context is None else self.context.metadata_uri
 
     @property
+    def identity(self) -> tuple[str, str] | None:
+        """The address and the instance id, because either can be the same for two clusters."""
+        return None if self.context is None else (self.context.metadata_uri, self.context.pin.instance_id)
+
+    def pin(self) -> None:
+        """Tie the shell to the cluster that its address leads to now, unless its context names one."""
+        if (context := self.context) is None or context.pin.instance_id:
+            return
+        if found := probe_instance_id(context):
+            with suppress(BkctlError, OSError):  # each command reports it
+                ClusterCheck(context).verify(found)
+
+    @property
     def words(self) -> list[str]:
         """The options that selected the cluster. Some commands use them further, such as -c for a bookie."""
         options = self.options
@@ -59,7 +75,9 @@ class ShellCluster:
             selected = select_context(uri, name, Path(conf) if conf else None, self.selection)
         except (BkctlError, OSError):  # the command itself reports that
             return False
-        return selected.metadata_uri != self.metadata_uri
+        own_id = "" if self.context is None else self.context.pin.instance_id
+        instance_ids = {own_id, selected.pin.instance_id} - {""}
+        return selected.metadata_uri != self.metadata_uri or len(instance_ids) > 1
 
     def use(self, name: str) -> "ShellCluster":
         """Return the cluster for `use NAME`. Raises BkctlError and OSError."""

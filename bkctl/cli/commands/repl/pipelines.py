@@ -136,6 +136,8 @@ def _expanded(session: Session, word: Token) -> str:
 def _run_and_apply(session: Session, runs: list[_Run]) -> None:
     selecting = [(run, parsed) for run in runs if (parsed := run.command.parsed) and changes_contexts(parsed)]
     had_current = bool(selecting) and stored_contexts().current is not None
+    if any(run.place is Place.PROCESS for run in runs):  # a process cannot report the cluster that it reaches
+        session.cluster.pin()
     _run_all(session, runs)
     for run in runs:
         command, failed = run.command, run.code not in (0, ExitCode.CLOSED_PIPE)

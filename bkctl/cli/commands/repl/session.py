@@ -5,7 +5,7 @@ from dataclasses import dataclass, field
 
 from bkctl.cli.commands.repl.cluster import ShellCluster
 from bkctl.cli.commands.repl.last_object import LastObject
-from bkctl.cli.options import INHERITED, GlobalOptions
+from bkctl.cli.options import INHERITED, READ_ONLY_VARIABLE, GlobalOptions
 from bkctl.cli.shared.command_words import ParsedCommand
 from bkctl.config.contexts import script_environment
 
@@ -41,7 +41,9 @@ class Session:
     scripts: ExitStack = field(default_factory=ExitStack)
 
     def switch_to(self, cluster: ShellCluster) -> None:
-        if cluster.metadata_uri != self.cluster.metadata_uri:
+        if self.is_interactive:
+            cluster.pin()
+        if cluster.identity != self.cluster.identity:
             self.last = None  # the same id is another ledger there
         self.cluster = cluster
         self.changes += 1
@@ -73,4 +75,7 @@ class Session:
     def external_environment(self) -> dict[str, str]:
         """Return the environment of an external command, in which `bkctl` uses this shell's cluster."""
         last = "" if self.last is None or self.last.scope else self.last.id
-        return self.scripts.enter_context(script_environment(self.cluster.selection)) | {"BKCTL_LAST": last}
+        environment = self.scripts.enter_context(script_environment(self.cluster.selection))
+        if self.options.read_only:  # this also covers a cluster that the command selects itself
+            environment[READ_ONLY_VARIABLE] = "1"
+        return environment | {"BKCTL_LAST": last}

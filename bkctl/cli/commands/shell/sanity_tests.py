@@ -11,7 +11,7 @@ from bkctl.cli.arguments import parse_new_ledger
 from bkctl.cli.commands.shell.file_lookup import configured_conf
 from bkctl.cli.commands.shell.settings import cluster_uri_to_change, shell_settings, uses_bkctl_output
 from bkctl.cli.commands.shell.text import print_lines
-from bkctl.cli.context import metadata_store, metadata_uri_to_change
+from bkctl.cli.context import metadata_store, metadata_uri_to_change, select_configured_uri
 from bkctl.cli.event_loop import run
 from bkctl.cli.options import global_options
 from bkctl.cli.shared.bookie_options import LocalBookie
@@ -73,7 +73,10 @@ def bookiesanity(
         probe(None, conf, write=True, within=float(timeout_s))
         return
     loaded = LocalBookie(conf).load()
-    global_options().metadata_uri, global_options().client_conf = loaded.metadata_uri, str(conf)
+    options = global_options()
+    if not (options.metadata_uri or options.context):
+        select_configured_uri(options, loaded.metadata_uri)
+    options.client_conf = str(conf)
     ledger_id = run(_sane(metadata_uri_to_change(), resolve_own_bookie_id(loaded), entries, timeout_s * 1000))
     print_lines([f"Read {entries} entries from ledger {ledger_id}", "Bookie sanity test succeeded"])
 

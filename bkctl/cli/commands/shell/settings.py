@@ -16,7 +16,7 @@ from bkctl.cli.context import (
     metadata_uri,
     metadata_uri_to_change,
     resolve_context,
-    use_configured_uri,
+    select_configured_uri,
 )
 from bkctl.cli.options import global_options
 from bkctl.errors import BadInputError
@@ -103,8 +103,7 @@ def _use_configured_cluster(*, to_change: bool) -> None:
     is_selected = any(each is not None for each in selections) if to_change else any(selections)
     if not (options.metadata_uri or options.context) and (named or not is_selected):
         if uri := load_bookie_settings(conf, {}).metadata_uri:
-            options.metadata_uri = uri
-            options.read_only |= use_configured_uri(options, uri).read_only
+            select_configured_uri(options, uri)
         elif named:
             options.bookie_conf = conf  # `resolve_context` reports that it names no cluster
         options.client_conf = str(conf)  # upstream's shell also uses these keys

@@ -7,6 +7,7 @@ from contextlib import suppress
 from typing import NoReturn
 
 from bkctl.config.contexts import read_contexts
+from bkctl.config.instances import known_cluster
 from bkctl.security.child_process import child_bkctl
 from bkctl.tui.contexts import ContextChoice
 
@@ -46,7 +47,14 @@ class ContextSwitch:
                 with suppress(ProcessLookupError):
                     process.terminate()
         message = errors.decode(errors="replace").strip().removeprefix("bkctl: ")[:_MESSAGE_CHARS_MAX]
-        return (message or f"exit code {process.returncode}") if process.returncode else ""
+        is_other = f"bkctl context accept {name} ".encode() in errors and _is_enforced(name)
+        return (message or f"exit code {process.returncode}") if process.returncode or is_other else ""
+
+
+def _is_enforced(name: str) -> bool:
+    """Return whether `top` would reject the cluster that a reading command only warns about."""
+    context = read_contexts().by_name.get(name)
+    return context is not None and known_cluster(name, context.metadata_uri).enforced
 
 
 def restart_with(name: str, options: Sequence[str]) -> NoReturn:

@@ -7,6 +7,7 @@ import typer
 
 from bkctl.cli.app import CommandGroup
 from bkctl.cli.arguments import OnlyLedgers
+from bkctl.cli.cluster_check import reached_instance_id
 from bkctl.cli.confirm import confirm_change, note
 from bkctl.cli.context import metadata_tree, metadata_uri, resolve_context
 from bkctl.cli.dry_run import metadata_uri_to_plan
@@ -28,6 +29,7 @@ from bkctl.cli.traits import Traits
 from bkctl.config.contexts import read_contexts
 from bkctl.errors import BadInputError, BkctlError, CorruptDataError, NoClusterError
 from bkctl.metadata.cluster import read_instance_id
+from bkctl.metadata.identity import require_same_cluster
 from bkctl.operations.metadata.undo_records import (
     UndoRecord,
     find_undo_record,
@@ -70,7 +72,10 @@ def list_runs(
     records = list_undo_records()
     own = None if all_clusters or not records else _records_of_selected_cluster()
     try:
-        names = {each.metadata_uri: each.name for each in read_contexts().by_name.values()}
+        names = {
+            each.known_instance_id or each.metadata_uri: each.name
+            for each in read_contexts().by_name.values()
+        }
     except CorruptDataError:
         names = {}
     columns = [
@@ -104,8 +109,9 @@ def _records_of_selected_cluster() -> list[UndoRecord] | None:
     try:
         instance_id = run(_instance_id(metadata_uri()))
     except BkctlError as error:
-        note(f"warning: listing the runs by metadata URI, because the instance id is unknown: {error}")
-        instance_id = None
+        instance_id = reached_instance_id() or None
+        if instance_id is None:
+            note(f"warning: listing the runs by metadata URI, because the instance id is unknown: {error}")
     return records_of_cluster(uri, instance_id)
 
 
@@ -182,6 +188,7 @@ def apply(
     """
     chosen, only = _find_record(name), selected_ledgers(ledgers)
     if chosen.backup:
+        _require_successor(chosen)
         restore_backup(Path(chosen.backup), ledger_ids=only)
         return
     check_columns(STEP_COLUMNS)
@@ -203,6 +210,18 @@ def apply(
     report_steps(steps, done=not is_dry_run())
 
 
+def _require_successor(removal: UndoRecord) -> None:
+    """Raise WrongClusterError if undoing the deletion of a cluster would overwrite an unrelated one."""
+    uri = metadata_uri()
+    try:
+        found = run(_instance_id(uri))
+    except NoClusterError:  # the restore creates the SQLite file
+        return
+    if found and all(record.name != removal.name for record in records_of_cluster(uri, found)):
+        remedy = f"to restore it here anyway: bkctl metadata restore {removal.backup}"
+        require_same_cluster(removal.instance_id, found, f"run {removal.name}", remedy)
+
+
 def _run_row(found: UndoRecord, context_names: dict[str, str]) -> Row:
     return {
         "run": found.name,
@@ -211,7 +230,8 @@ def _run_row(found: UndoRecord, context_names: dict[str, str]) -> Row:
         "command": found.command,
         "metadata_uri": found.metadata_uri,
         "instance_id": found.instance_id,
-        "cluster": context_names.get(found.metadata_uri, found.metadata_uri),
+        "cluster": context_names.get(found.instance_id or "")
+        or context_names.get(found.metadata_uri, found.metadata_uri),
     }
 
 

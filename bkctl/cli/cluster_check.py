@@ -1,0 +1,105 @@
+"""Applies the library's check of the instance id to a command, and enforces the protection of contexts.
+
+A changing command rejects another cluster than the selected one, and a reading command warns.
+"""
+
+from collections.abc import Iterable
+from contextlib import suppress
+from pathlib import Path
+
+from bkctl.cli.confirm import note
+from bkctl.cli.option_warnings import is_change, warn_ambiguous
+from bkctl.cli.options import GlobalOptions, global_options
+from bkctl.config.contexts import Context, find_protection, select_context, selection_of_parent
+from bkctl.config.instances import known_cluster
+from bkctl.errors import BkctlError, RefusedError, WrongClusterError
+from bkctl.formats.service_uri import is_same_address
+from bkctl.metadata.identity import ClusterCheck
+
+
+class CommandCheck(ClusterCheck):
+    """The check of the cluster that the running command has selected."""
+
+    def __init__(self, selected: Context, options: GlobalOptions) -> None:
+        super().__init__(selected)
+        self._options = options
+
+    def verify(self, found: str) -> None:
+        options, selected = self._options, self.selected
+        options.reached = found
+        options.repeat_check = lambda: self.verify(found)
+        try:
+            super().verify(found)
+        except WrongClusterError as error:
+            if is_change() or options.changes_cluster or options.rejects_other_cluster:
+                raise
+            self.warn(str(error))
+        if not options.changes_cluster:
+            return
+        if name := selected.pin.context:
+            if not known_cluster(name, selected.metadata_uri).enforced:
+                self.warn(
+                    f"context '{name}' would not reject another cluster at its address; to tie it to this"
+                    f" one: bkctl context accept {name} {found}"
+                )
+        elif not selected.pin.ignores_protection:
+            require_unprotected(found, selected.metadata_uri)
+
+    def warn(self, text: str) -> None:
+        warn_ambiguous(text, topic="instance id", asks=False)
+
+
+def command_check(options: GlobalOptions, uri: str) -> CommandCheck | None:
+    """Return the check for a session, or None if `uri` is a further store that the command has named."""
+    target = options.target
+    if target is None:
+        return None
+    if target.metadata_uri.lower().startswith("distributedlog"):  # `uri` is where its binding leads
+        at_address = (each for each in options.resolved.values() if is_same_address(each.metadata_uri, uri))
+        return CommandCheck(next(at_address, target), options)
+    return CommandCheck(target, options) if target.metadata_uri.strip() == uri.strip() else None
+
+
+def require_unprotected(instance_id: str, uri: str = "") -> None:
+    """Raise RefusedError if a context protects a cluster that the command has reached without a context."""
+    options, selected = global_options(), None
+    with suppress(BkctlError, OSError):
+        selected = select_context(None, options.context, None, options.inherited or selection_of_parent())
+    try:
+        protection = find_protection(instance_id, uri, selected)
+    except (BkctlError, OSError) as error:  # a command without a context must not depend on these files
+        note(f"warning: cannot check whether a context protects this cluster: {error}")
+        return
+    if protection is None:
+        return
+    name = protection.name
+    is_selected = selected is not None and selected.name == name
+    if (is_selected and not options.metadata_uri) or known_cluster(name, protection.metadata_uri).enforced:
+        raise RefusedError(
+            f"this cluster is read-only here, because context '{name}' protects it; nothing was changed; to"
+            " change it, select a context that was added without --protect"
+        )
+    warn_ambiguous(
+        f"this is the cluster of the protected context '{name}'; to reject such changes:"
+        f" bkctl context accept {name} {instance_id}",
+        asks=False,
+    )
+
+
+def require_unprotected_directories(directories: Iterable[Path]) -> None:
+    """Raise RefusedError if the cookie in a bookie's directory names a protected cluster."""
+    from bkctl.offline.cookies import read_version
+
+    for directory in directories:
+        try:
+            instance_id = read_version(directory)[0].instance_id
+        except (BkctlError, OSError):  # a directory without a cookie belongs to no known cluster
+            continue
+        if instance_id:
+            require_unprotected(instance_id)
+
+
+def reached_instance_id() -> str:
+    """Return the id of the cluster that the command has reached, or else of the one it expects, or ""."""
+    options = global_options()
+    return options.reached or ("" if options.target is None else options.target.known_instance_id)

@@ -1,0 +1,279 @@
+"""Identifies a cluster by its instance id, because an address can lead to another cluster at any time.
+
+Invariants:
+
+1. A guarded session reads the instance id when it opens, and again before the first request after each
+   interruption of its connection. It never continues with another cluster.
+2. A context or a shell accepts a new id only if the user has replaced its cluster through bkctl.
+3. A store without a readable id passes the checks, so that it can be initialized, restored or repaired.
+"""
+
+import contextlib
+import logging
+from collections.abc import Callable, Iterator, Sequence
+from contextvars import ContextVar
+
+from bkctl.config.contexts import Context, contexts_of_cluster, read_contexts
+from bkctl.config.instances import (
+    KnownCluster,
+    Replacement,
+    edit_known_clusters,
+    known_cluster,
+    lineage_of,
+    read_replacements,
+    record_replacement,
+)
+from bkctl.errors import CorruptDataError, MetadataAccessError, MetadataLostError, WrongClusterError
+from bkctl.formats.service_uri import ServiceUri, is_same_address
+from bkctl.metadata.api import CreateOp, DeleteOp, MetadataTree, Node, Op, SessionState, Stat, Watcher
+from bkctl.metadata.cluster import read_instance_id
+from bkctl.metadata.wrapped_tree import WrappedTree
+
+log = logging.getLogger(__name__)
+
+
+async def identify(tree: MetadataTree, root: str) -> str | None:
+    """Return the instance id, or None if it is missing or unreadable, so that repairs remain possible."""
+    try:
+        return await read_instance_id(tree, root)
+    except (CorruptDataError, MetadataAccessError):
+        return None
+
+
+def require_same_cluster(expected: str | None, found: str | None, subject: str, remedy: str) -> None:
+    """Raise WrongClusterError if two instance ids differ. `subject` is what belongs to the first cluster."""
+    if found != expected:
+        raise WrongClusterError(
+            f"{subject} belongs to the cluster {expected}, but this cluster is {found}; {remedy}"
+        )
+
+
+class ClusterCheck:
+    """Compares the clusters that sessions reach with the selected one, and stores what a context learns."""
+
+    def __init__(self, selected: Context) -> None:
+        self.selected = selected
+
+    def verify(self, found: str) -> None:
+        """Raise WrongClusterError unless the selection may work on the cluster `found`."""
+        pin = self.selected.pin
+        if pin.instance_id:
+            self._compare(pin.instance_id, found)
+        if pin.context:
+            self._update_context(found)
+        pin.instance_id = found
+
+    def follow(self, instance_id: str) -> None:
+        """Store the id that a session has just given to the selected cluster."""
+        self.selected.pin.instance_id = instance_id
+        if self.selected.pin.context:
+            self._update_context(instance_id)
+
+    def warn(self, text: str) -> None:
+        log.warning("%s", text)
+
+    def _compare(self, expected: str, found: str) -> None:
+        if found in lineage_of(expected):
+            return
+        if name := self.selected.pin.context:
+            subject, remedy = f"context '{name}'", f"accept it with: bkctl context accept {name} {found}"
+        else:
+            subject, remedy = "this session", "start bkctl again to accept it"
+        require_same_cluster(
+            expected, found, subject, f"check where {self.selected.metadata_uri} leads, or {remedy}"
+        )
+
+    def _update_context(self, found: str) -> None:
+        name, uri = self.selected.pin.context, self.selected.metadata_uri
+        known = known_cluster(name, uri)
+        try:
+            if known.instance_id:
+                self._compare(known.instance_id, found)
+            else:
+                self._require_unprotected(found)
+        except WrongClusterError as error:
+            if not known.enforced:
+                self.warn(str(error))
+            elif not self.selected.pin.instance_id:  # a shell keeps its cluster if the context changes
+                raise
+            return
+        with _unless_unwritable():
+            if known.instance_id != found:
+                with edit_known_clusters() as clusters:
+                    if known_cluster(name, uri) == known and known.metadata_uri == uri:
+                        clusters[name] = KnownCluster(uri, found, known.enforced)
+            replacement = read_replacements().get(found)
+            if replacement is not None and not is_same_address(replacement.metadata_uri, uri):
+                record_replacement(found, None)  # only a restored copy of this cluster was replaced
+
+    def _require_unprotected(self, found: str) -> None:
+        """Keep a context that has never reached its cluster from adopting a protected one."""
+        name = self.selected.pin.context
+        protected = [each.name for each in contexts_of_cluster(found) if each.read_only]
+        own = read_contexts().by_name.get(name)  # the selection may be read-only for just one command
+        if protected and not (own is not None and own.read_only):
+            raise WrongClusterError(
+                f"context '{name}' leads to the cluster of the protected context '{protected[0]}'; if that is"
+                f" intended, accept it with: bkctl context accept {name} {found}"
+            )
+
+
+@contextlib.contextmanager
+def _unless_unwritable() -> Iterator[None]:
+    try:
+        yield
+    except (CorruptDataError, OSError) as error:
+        log.warning("the instance id of the cluster was not saved: %s", error)
+
+
+CheckLookup = Callable[[str], ClusterCheck | None]
+
+_lookup: ContextVar[CheckLookup | None] = ContextVar("cluster check", default=None)
+
+
+@contextlib.contextmanager
+def cluster_checks(lookup: CheckLookup) -> Iterator[None]:
+    """Apply `lookup(uri)` to every session that this block, or a task that it starts, opens."""
+    token = _lookup.set(lookup)
+    try:
+        yield
+    finally:
+        _lookup.reset(token)
+
+
+def check_for(uri: str) -> ClusterCheck | None:
+    """Return the check that `cluster_checks` has declared for a URI."""
+    lookup = _lookup.get()
+    return None if lookup is None else lookup(uri)
+
+
+class IdentityGuard(WrappedTree):
+    """A tree that keeps its session on one cluster, and records if that session replaces the cluster.
+
+    Opening raises WrongClusterError unless the cluster passes `check`, and has the id `required` if that is
+    given. While a later connection leads to another cluster, requests raise MetadataLostError.
+    """
+
+    def __init__(
+        self, tree: MetadataTree, uri: ServiceUri, check: ClusterCheck | None = None, required: str = ""
+    ) -> None:
+        super().__init__(tree)
+        self._uri, self._check, self._required = uri, check, required
+        self._path = f"{uri.root}/INSTANCEID"
+        self._instance_id: str | None = None
+        self._state_changes = 0
+        self._verified_at: int | None = None  # the number of state changes before the latest check
+        tree.on_session(self._count_state_change)
+
+    def _count_state_change(self, _state: SessionState) -> None:
+        self._state_changes += 1
+
+    async def open(self) -> None:
+        await self._tree.open()
+        await self._verify()
+
+    async def _verify(self) -> None:
+        while self._verified_at != self._state_changes:
+            state_changes = self._state_changes
+            found = await identify(self._tree, self._uri.root)
+            if self._instance_id is None:
+                self.admit(found)
+            elif found is not None:
+                try:
+                    remedy = f"check where {self._uri.text} leads, or connect again to accept it"
+                    require_same_cluster(self._instance_id, found, "this session", remedy)
+                except WrongClusterError as error:
+                    raise MetadataLostError(str(error)) from error  # callers wait as during an outage
+            self._verified_at = state_changes
+
+    def admit(self, found: str | None) -> None:
+        """Check the first cluster that the session reaches. Raises WrongClusterError."""
+        if found is None:
+            return
+        if self._required:
+            remedy = f"check where {self._uri.text} leads, or pass that id as instance_id"
+            require_same_cluster(self._required, found, "this client", remedy)
+        if self._check is not None:
+            self._check.verify(found)
+        self._instance_id = found
+
+    @contextlib.contextmanager
+    def _writing(self, path: str, data: bytes) -> Iterator[None]:
+        """Record a change of the instance id before it is made, so that a crash cannot strand a context."""
+        if path != self._path:
+            yield
+            return
+        new = data.decode(errors="replace").strip()
+        with _unless_unwritable():
+            if (old := self._instance_id or self._deleted_cluster()) and old != new:
+                record_replacement(old, Replacement(self._uri.text, new))
+        yield
+        self._instance_id = new or None
+        if new in read_replacements():  # a backup has brought it back
+            with _unless_unwritable():
+                record_replacement(new, None)
+        if new and self._check is not None:
+            self._check.follow(new)
+
+    def _deleted_cluster(self) -> str:
+        """Return the id of the cluster that this empty store is known to have had, or ""."""
+        if self._check is not None and (expected := self._check.selected.known_instance_id):
+            return lineage_of(expected)[-1]
+        for instance_id, replacement in reversed(read_replacements().items()):
+            if not replacement.instance_id and is_same_address(replacement.metadata_uri, self._uri.text):
+                return instance_id
+        return ""
+
+    async def get(self, path: str, watcher: Watcher | None = None) -> Node:
+        await self._verify()
+        return await self._tree.get(path, watcher)
+
+    async def get_many(self, paths: Sequence[str]) -> list[Node | None]:
+        await self._verify()
+        return await self._tree.get_many(paths)
+
+    async def exists(self, path: str, watcher: Watcher | None = None) -> Stat | None:
+        await self._verify()
+        return await self._tree.exists(path, watcher)
+
+    async def children(self, path: str, watcher: Watcher | None = None) -> tuple[list[str], Stat]:
+        await self._verify()
+        return await self._tree.children(path, watcher)
+
+    async def descendants(self, path: str, depth: int, start: str = "") -> list[str]:
+        await self._verify()
+        return await self._tree.descendants(path, depth, start)
+
+    async def create(
+        self,
+        path: str,
+        data: bytes = b"",
+        *,
+        ephemeral: bool = False,
+        sequential: bool = False,
+        parents: bool = False,
+    ) -> str:
+        await self._verify()
+        # Creating an id that exists fails, and replaces nothing.
+        with contextlib.nullcontext() if self._instance_id else self._writing(path, data):
+            return await self._tree.create(
+                path, data, ephemeral=ephemeral, sequential=sequential, parents=parents
+            )
+
+    async def set(self, path: str, data: bytes, version: int) -> Stat:
+        await self._verify()
+        with self._writing(path, data):
+            return await self._tree.set(path, data, version)
+
+    async def delete(self, path: str, version: int) -> None:
+        await self._verify()
+        with self._writing(path, b""):
+            await self._tree.delete(path, version)
+
+    async def multi(self, ops: Sequence[Op]) -> None:
+        await self._verify()
+        with contextlib.ExitStack() as stack:
+            for op in ops:
+                if op.path == self._path and not (isinstance(op, CreateOp) and self._instance_id):
+                    stack.enter_context(self._writing(op.path, b"" if isinstance(op, DeleteOp) else op.data))
+            await self._tree.multi(ops)
