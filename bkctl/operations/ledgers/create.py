@@ -126,10 +126,16 @@ async def check_placement(
     requested: RequestedReplication,
     custom_metadata: Mapping[str, bytes],
     progress: ProgressCallback | None,
+    ledger_id: LedgerId | None = None,
 ) -> None:
-    """Raise NotEnoughBookiesError if such a ledger gets no ensemble now, and report reduced sizes."""
+    """Raise NotEnoughBookiesError if such a ledger gets no ensemble now, and report reduced sizes.
+
+    With a `ledger_id`, this also raises the errors of `ReusedIds.check`.
+    """
     chosen = await requested.choose(client.metadata.registration)
     await client.chooser.ensemble(_schedule_of(chosen.sizes), custom_metadata)
+    if ledger_id is not None:
+        await client.reused_ids.check(ledger_id, _schedule_of(chosen.sizes), custom_metadata)
     if chosen.shortfall:
         warn(progress, f"{chosen.shortfall}")
 

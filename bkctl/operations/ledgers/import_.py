@@ -208,6 +208,7 @@ class _LedgerImport:
         self._sizes = sizes
         self._progress = progress
         self._records = records
+        self._kept_id = source.ledger_id if records is None else None
         self._digest = self._marker = (
             hashlib.sha256(ledger_metadata.encode(source.metadata)).hexdigest().encode()
         )
@@ -229,7 +230,10 @@ class _LedgerImport:
         """Raise the error with which the import would begin."""
         if await self._find_existing() is None:
             custom = {**self._source.metadata.custom_metadata, IMPORTING_KEY: self._marker}
-            await check_placement(self._client, self._replication(), custom, self._progress)
+            with self._suggesting_new_ids(LedgerFencedError), self._suggesting_new_ids(ConflictError):
+                await check_placement(
+                    self._client, self._replication(), custom, self._progress, self._kept_id
+                )
 
     def _replication(self) -> RequestedReplication:
         metadata = self._source.metadata
@@ -258,7 +262,7 @@ class _LedgerImport:
         except kind as error:
             if self._records is not None:
                 raise
-            raise kind(f"{error}; to import the ledger with another id, use --new-ids") from error
+            raise kind(f"{error} (--new-ids imports the ledger with a new id)") from error
 
     async def abandon(self) -> None:
         """Stop writing, and delete the ledger if this import has created it and it is incomplete."""
@@ -358,7 +362,7 @@ class _LedgerImport:
             await self._records.record(self._marker, self._ledger_id)
 
     async def _create_writer(self) -> None:
-        ledger_id = self._source.ledger_id if self._records is None else None
+        ledger_id = self._kept_id
         recreating = (
             nullcontext() if ledger_id is None else self._client.metadata.ledgers.recreating(ledger_id)
         )

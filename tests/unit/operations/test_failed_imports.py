@@ -137,6 +137,8 @@ async def test_the_id_of_a_recovered_ledger_is_rejected_with_the_remedy(uri, tmp
             await server.collector.run_next()
         (error,) = (await run_import(client)).errors
         assert (type(error), "--new-ids" in str(error)) == (LedgerFencedError, True)
+        checked = await import_.check_import(client, archive(), (None, None, None), None, new_ids=False)
+        assert [*map(str, checked.errors)] == [str(error)]
         assert await stored_ids(uri) == [70]
 
 
