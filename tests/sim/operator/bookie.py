@@ -40,7 +40,8 @@ _HOUR_MS = 3_600_000
 class _Fs(OsFs):
     """Real files without syncs or threads. After a crash it refuses to open or change anything."""
 
-    def __init__(self) -> None:
+    def __init__(self, usage: float = 0.5) -> None:
+        self._usage = usage
         self._descriptors: set[int] = set()
         self._crashed = False
 
@@ -92,7 +93,7 @@ class _Fs(OsFs):
     fdatasync = fsync_dir = fsync
 
     def usable_bytes(self, path: Path) -> int:
-        return _DISK_BYTES // 2
+        return int(_DISK_BYTES * (1 - self._usage))
 
     def total_bytes(self, path: Path) -> int:
         return _DISK_BYTES
@@ -200,6 +201,9 @@ class SimBookie:
         self.process: Process | None = None
         self.server: BookieServer | None = None
         self.retired = False  # it never starts again
+        self.starts = 0
+        self.disk_usage = 0.5  # from the next start on
+        self._started_at = self._earlier_running_us = 0
         self._observer = _Observer()
         self._machines = machines
         self._directory = directory / name
@@ -227,7 +231,8 @@ class SimBookie:
         if self.process is not None or self.retired:
             return
         self.process = process = Process(self._machines, self.name)
-        self._fs, self._observer = _Fs(), _Observer()
+        self._fs, self._observer = _Fs(self.disk_usage), _Observer()
+        self.starts, self._started_at = self.starts + 1, process.world.now
         process.call(self._start(process, replace(self.settings, **changed)))
 
     async def _start(self, process: Process, settings: BookieSettings) -> None:
@@ -254,6 +259,23 @@ class SimBookie:
         if self.process is process:
             self.crash()
 
+    @property
+    def running_us(self) -> int:
+        """The time for which its processes have run, in total."""
+        current_us = 0 if self.process is None else self._machines.world.now - self._started_at
+        return self._earlier_running_us + current_us
+
+    def stop(self) -> None:
+        """Begin a clean shutdown. The caller ends the process afterwards."""
+        if (server := self.server) is not None:
+            self._remember_entries()
+            self.server = None
+            del self._machines.listening[self.name]
+            self.process.call(server.stop())
+
+    def _remember_entries(self) -> None:
+        self._stored = {key: entry for key in self._keys() if (entry := self.entry(*key)) is not None}
+
     def crash(self) -> None:
         if self.process is None:
             return
@@ -262,13 +284,14 @@ class SimBookie:
                 server.bookie.release_appends()
                 server.journals[0].step()  # the oracle counts what is queued there as stored
             self._generation_was_behind = self.generation_is_behind
-            self._stored = {key: entry for key in self._keys() if (entry := self.entry(*key)) is not None}
+            self._remember_entries()
         rng = self._machines.world.stream(f"crash {self.name} {self._machines.world.now}")
         self._indexes = self._indexes.after_power_loss(Loss.TAIL, rng)
         self.power_off()
 
     def power_off(self) -> None:
         if self.process is not None:
+            self._earlier_running_us = self.running_us
             self._fs.crash()
             self.process.kill()
             self.process = self.server = None

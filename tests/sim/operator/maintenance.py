@@ -113,10 +113,6 @@ class MaintenanceSimulation(Simulation):
             await writer.close()
         self.world.after(0, process.kill)
 
-    def do_abandon(self, name: str) -> None:
-        if name in self._writers:
-            self._writers[name][0].kill()
-
     def do_exit(self, name: str) -> None:
         """Close the writer's client and exit, which leaves the ledger open."""
         self._streaming.discard(name)

@@ -8,9 +8,12 @@ from bkctl.autorecovery.gap_check.backlog import Backlog
 from bkctl.autorecovery.gap_check.check import GapCheck
 from bkctl.autorecovery.worker import fragment_replicator
 from bkctl.autorecovery.worker.ledger_replicator import LedgerReplicator
+from bkctl.client import unfinished_import
+from bkctl.client.reused_id import ReusedIds
 from bkctl.formats import journal, shard_witnesses
 from bkctl.inspection import restorable
 from bkctl.metadata.generations import Generations, StoredGeneration
+from bkctl.metadata.import_progress import ImportProgress
 from bkctl.metadata.maintenance import MaintenanceManager
 from bkctl.operations.api.directories import DirectoryOperations
 from bkctl.operations.bookies import decommission
@@ -19,8 +22,14 @@ from bkctl.operations.bookies.stop_evidence import StopEvidence
 from bkctl.operations.metadata import steps
 from bkctl.quorum.failed_bookies import FailedBookies
 from bkctl.replicas.checker import LedgerChecker
+from bkctl.server.gc import ledgers as gc_ledgers
+from bkctl.server.gc import shortage
+from bkctl.server.gc.departures import GracePeriods
 from bkctl.server.gc.replica_check import ReplicaCheck
 from bkctl.server.known_fences import KnownFences
+from bkctl.server.life_cycle import succession
+from bkctl.server.life_cycle.ownership import Owner
+from bkctl.server.life_cycle.tracker import LifeCycles
 from bkctl.server.rollback import verdict
 from bkctl.server.rollback.reconciler import Reconciler
 from bkctl.server.rollback.retained import RetainedLedgers
@@ -282,6 +291,89 @@ MUTANTS = [
         lambda: patch.object(KnownFences, "suffice_for", lambda *_: True),
         "outage after lost fences",
         100,
+    ),
+    Mutant(
+        "O42",
+        "a format trusts the metadata instead of asking the other bookies",
+        lambda: patch.object(StopEvidence, "find_last_copy", AsyncMock(return_value=None)),
+        "formats",
+        100,
+    ),
+    Mutant(
+        "O43",
+        "a deleted ledger has no grace period, so the overdue collection after a restart ends undo",
+        lambda: edited(GracePeriods, "begin", ("), now_s,", "), now_s - GRACE_PERIOD_S,")),
+        "time for undo",
+        50,
+    ),
+    Mutant(
+        "O44",
+        "a restart ends the grace periods",
+        lambda: edited(GracePeriods, "resume", ("now_s - ", "now_s - GRACE_PERIOD_S - ")),
+        "time for undo",
+        100,
+    ),
+    Mutant(
+        "O45",
+        "every restart begins the grace periods again",
+        lambda: patch.object(GracePeriods, "resume", lambda *_: None),
+        "time for undo",
+        100,
+    ),
+    Mutant(
+        "O46",
+        "pressure ends the grace periods, although the disk does not need the space",
+        lambda: patch.multiple(
+            shortage,
+            missing_bytes=lambda disk, _rate: disk.total_bytes if disk.pressure else 0,
+            choose_ledgers=lambda _disk, sizes, *_: list(sizes),
+        ),
+        "time for undo",
+        100,
+    ),
+    Mutant(
+        "O47",
+        "a bookie ignores the hold on deletions",
+        lambda: patch.object(gc_ledgers, "are_deletions_paused", AsyncMock(return_value=False)),
+        "time for undo",
+        50,
+    ),
+    Mutant(
+        "O48",
+        "the ledger of an unfinished import can be read",
+        lambda: patch.object(unfinished_import, "IMPORTING_KEY", "another key"),
+        "imports",
+        100,
+    ),
+    Mutant(
+        "O49",
+        "a repeated import with new ids starts again",
+        lambda: patch.object(ImportProgress, "find", AsyncMock(return_value=None)),
+        "imports",
+        200,
+    ),
+    Mutant(
+        "O50",
+        "an import and its dry run overlook the fence of a deleted ledger",
+        lambda: edited(
+            ReusedIds, "check", ("(None, IdState.UNUSED)", "(None, IdState.UNUSED, IdState.FENCED)")
+        ),
+        "imports",
+        50,
+    ),
+    Mutant(
+        "O51",
+        "a recovery takes the entries of a deleted ledger for those of a new one with its id",
+        lambda: patch.object(succession, "find_owner", lambda *_: Owner.CURRENT),
+        "reused ids",
+        50,
+    ),
+    Mutant(
+        "O52",
+        "a fence ends with the collection of its ledger",
+        lambda: edited(LifeCycles, "stages", ("ledger_id in directory.tombstones", "False")),
+        "reused ids",
+        400,
     ),
 ]
 

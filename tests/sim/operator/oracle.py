@@ -10,6 +10,7 @@ from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, field
 
 from bkctl.formats import ledger_metadata
+from bkctl.formats.ledger_identity import IMPORTING_KEY
 from bkctl.formats.loss_record import LossRecord
 from bkctl.metadata.drivers.session import Change
 from bkctl.metadata.recreation import VERSION_MARGIN
@@ -40,13 +41,20 @@ class Ledger:
     deleted_at: int = 0  # the number of its last deletion
     end_in_doubt: bool = False  # a bookie may be unable to say whether it had the last entries
     premature: bool = False  # it was created after a rollback, before every running bookie had checked that
-    mixed: bool = False  # it shares its id with a premature ledger
+    mixed: bool = False  # it shares its id with another ledger, in a way that a documented limit excuses
+    unannounced: bool = False  # it reuses an id, and its creator has made no check
     hit: set[int] = field(default_factory=set)  # entries that lost a replica to a fault
     unreadable: set[int] = field(default_factory=set)  # entries that may have no replica in their write set
     destroyed: set[int] = field(default_factory=set)  # entries that may have no replica at all
+    archived: int = 0  # entries in its export
+    source: "Ledger | None" = None  # the exported ledger, if an import has created this one
+
+    @property
+    def is_importing(self) -> bool:
+        return self.metadata is not None and IMPORTING_KEY in self.metadata.custom_metadata
 
     def payload(self, entry_id: int) -> bytes:
-        return f"<entry {entry_id} of {self.name}>".encode()
+        return f"<entry {entry_id} of {(self.source or self).name}>".encode()
 
     def is_readable(self, entry_id: int) -> bool:
         """Return whether the entry must be readable once every bookie that still exists is running."""
@@ -73,6 +81,8 @@ class Oracle:
         self.deletions = 0  # of ledgers, so far
         self._wiped: set[BookieId] = set()  # by a fault
         self.is_rollback_unnoticed: Callable[[], bool] = lambda: False
+        self.on_deleted: Callable[[Ledger], None] = lambda _ledger: None
+        self._imported: dict[int, Ledger] = {}  # by creator token
         self._store.begin_session(self._changed)
 
     def add_bookie(self, bookie: SimBookie) -> None:
@@ -105,11 +115,12 @@ class Oracle:
                     ledger.exists = ledger.protected = False
                     ledger.unreadable |= ledger.hit  # a bookie may now collect the only intact replica
                     ledger.destroyed |= ledger.hit
+                    self.on_deleted(ledger)
             return
         if not node.data:  # a restore on a flat store writes the data in a second step
             return
         after = ledger_metadata.decode(node.data)
-        ledger = self.ledgers[after.custom_metadata[NAME_KEY].decode()]
+        ledger = self._ledger_of(after)
         if not ledger.exists and not ledger.sent and node.version == 0:
             # A writer whose reply was lost repeats the creation. No entry was added to the first attempt.
             ledger.metadata, ledger.version, ledger.protected = None, -1, True
@@ -121,7 +132,13 @@ class Oracle:
         if len(same_id := [other for other in self.ledgers.values() if other.path == path]) > 1:
             ledger.end_in_doubt = True  # a bookie that retains the earlier ledger does not serve this id
             if ledger.premature:
-                self._mix(same_id)
+                self.mix(same_id, "id reused before a bookie has checked")
+            elif returns and (replaced := [each for each in same_id if each.exists and each is not ledger]):
+                assert replaced[0].unannounced or replaced[0].mixed, (
+                    f"I20: a client of {ledger.name} has replaced the metadata of {replaced[0].name}"
+                )
+                self.mix(same_id, "a former writer replaces a node that began at version 0")
+                replaced[0].exists, ledger.version = False, -1
         self._world.log(
             "metadata", f"{ledger.name} ({ledger.ledger_id}) v{node.version} {_describe_metadata(after)}"
         )
@@ -133,12 +150,20 @@ class Oracle:
             ledger.open_version = max(ledger.open_version, node.version)
         for segment in after.segments:
             assert len(set(segment.ensemble)) == after.ensemble_size, f"I7: {ledger.name} has {segment}"
-        if before is not None:
+        if before is not None and not (ledger.mixed and returns):
             self._check_change(ledger, before, after)
 
-    def _mix(self, ledgers: Sequence[Ledger]) -> None:
-        """Excuse the documented limit: adds carry only the id, so such a bookie takes both for one ledger."""
-        self._world.covered["id reused before a bookie has checked"] += 1
+    def _ledger_of(self, metadata: LedgerMetadata) -> Ledger:
+        """Return the ledger with this metadata. An import creates a new one with the name of its source."""
+        named, token = self.ledgers[metadata.custom_metadata[NAME_KEY].decode()], metadata.creator_token
+        if IMPORTING_KEY in metadata.custom_metadata and token not in self._imported:
+            name = f"{named.name}{len(self._imported) + 1}"
+            self.ledgers[name] = self._imported[token] = Ledger(name, sent=named.archived, source=named)
+        return self._imported.get(token, named)
+
+    def mix(self, ledgers: Sequence[Ledger], limit: str) -> None:
+        """Excuse a documented limit, which follows from requests that name a ledger only by its id."""
+        self._world.covered[limit] += 1
         for ledger in ledgers:
             ledger.mixed, ledger.protected = True, False
 
@@ -146,6 +171,13 @@ class Oracle:
         legal = before.state is after.state or (before.state, after.state) in _LEGAL
         assert legal, f"I8: {ledger.name} was {before.state.name} and is {after.state.name}"
         self._check_given_up(ledger, before, after)
+        if ledger.source is not None and not ledger.is_importing:
+            is_complete = after.closed and after.last_entry_id + 1 == ledger.sent
+            assert is_complete, f"I29: the unfinished {ledger.name} has lost its marker"
+            ledger.acknowledged = ledger.sent
+        assert not after.closed or after.last_entry_id < ledger.sent or ledger.mixed, (
+            f"I2: {ledger.name} ends at entry {after.last_entry_id}, which its writer has never sent"
+        )
         if before.closed:
             assert after.last_entry_id == before.last_entry_id, f"I3: the end of {ledger.name} has moved"
         elif after.closed and ledger.protected and LossRecord.of(after).end_ms is None:
@@ -236,7 +268,7 @@ class Oracle:
     def returned(self, ledger: Ledger, deletions: int) -> None:
         """Record that a command, which began after the given number of deletions, has restored the ledger."""
         self._world.covered["ledger returned"] += 1
-        ledger.protected = ledger.deleted_at <= deletions
+        ledger.protected = ledger.deleted_at <= deletions and not ledger.mixed
 
     def released(self, ledger_ids: Collection[int]) -> None:
         """Record that the operator gives up the ledgers with these ids that the store does not know."""
@@ -300,6 +332,10 @@ class Oracle:
     def check_read(self, ledger: Ledger, entry_id: int, result: bytes | Exception) -> None:
         if isinstance(result, bytes):
             self._world.covered["entry read"] += 1
+            if ledger.unannounced and not all(
+                self.has(b, ledger, entry_id) for b in ledger.write_set(entry_id)
+            ):
+                return  # a documented limit: a bookie that has missed the entry may serve the earlier one
             assert result == ledger.payload(entry_id), f"I2: entry {entry_id} of {ledger.name} is {result!r}"
         else:
             assert not ledger.is_readable(entry_id), f"I1: entry {entry_id} of {ledger.name}: {result}"

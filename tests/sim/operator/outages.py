@@ -17,10 +17,6 @@ _ENTRIES = 3  # enough to reach every bookie of a striped ledger
 
 
 class OutageSimulation(Simulation):
-    def do_restart(self, word: str) -> None:
-        self.do_crash(word)
-        self.do_start(word)
-
     def do_outage(self, kind: str) -> None:
         """Pause the store, and with `expire` also end all sessions. Add to every ledger, and read it."""
         self.do_release()

@@ -44,9 +44,8 @@ class Step:
 class Plan:
     """The steps of one simulation.
 
-    `lost_replies` is the share of metadata writes whose response is lost. With `maintenance`, the steps are
-    those of `MaintenanceSimulation`, and with a number of `shards`, those of `ShardSimulation`.
-    Otherwise they are those of `OutageSimulation`.
+    `lost_replies` is the share of metadata writes whose response is lost. `kind` selects the simulation that
+    has the steps (see `runner`). With a number of `shards`, that is `ShardSimulation`.
     """
 
     seed: int
@@ -54,7 +53,7 @@ class Plan:
     lost_replies: float
     steps: tuple[Step, ...]
     profile: str = "scenario"
-    maintenance: bool = False
+    kind: str = ""
     shards: int = 0
 
     @classmethod
@@ -67,17 +66,18 @@ class Plan:
             int(bookies),
             float(lost_replies),
             tuple(map(Step.parse, lines)),
-            maintenance="maintenance" in flags,
+            kind="" if "shards" in flags else "".join(flags),
             shards=int(flags[-1]) if "shards" in flags else 0,
         )
 
     def __str__(self) -> str:
         head = f"seed {self.seed} bookies {self.bookies} lost-replies {self.lost_replies}"
-        flags = " maintenance" * self.maintenance + f" shards {self.shards}" * bool(self.shards)
+        flags = f" {self.kind}" * bool(self.kind) + f" shards {self.shards}" * bool(self.shards)
         return "\n".join([head + flags, *map(str, self.steps)])
 
 
 class _Generator:
+    kind = ""
     shards = 0
 
     def __init__(self, seed: int) -> None:
@@ -218,6 +218,8 @@ class _Generator:
 
 class _MaintenanceGenerator(_Generator):
     """Its operators stop a bookie only with permission, so its simulations have stricter invariants."""
+
+    kind = "maintenance"
 
     def __init__(self, seed: int) -> None:
         super().__init__(seed)
@@ -389,6 +391,119 @@ class _OutageGenerator(_Generator):
         return [Step(step.verb, step.words) if step.verb == "outage" else step for step in steps]
 
 
+class _ErasureGenerator(_Generator):
+    """Its operator formats bookies whose peers have missed entries, or have lost them."""
+
+    kind = "erasure"
+
+    def __init__(self, seed: int) -> None:
+        super().__init__(seed)
+        self.quorums = self.one("3/3/2", "3/3/2", "2/2/1", "2/2/1", "3/2/1", self.quorums, self.quorums)
+        self.bookies = int(self.quorums[0]) + self.one(0, 0, 1)
+
+    def anything(self) -> str:
+        bookie = self.one(self.member(), self.bookie())
+        return self.one(
+            f"format {bookie}", f"format {bookie}", f"crash {bookie}", f"replace_disks {bookie}", "start",
+            self.write("B"), "add A 2", "close A", "recover A", f"move {bookie}", "gc", "autorecovery",
+            self.corrupt(), "release", "expire",
+        )  # fmt: skip
+
+    def formats(self) -> list[str]:
+        ending = self.one(["close A"], ["close A"], ["recover A"], [])
+        missed = ["crash A.0", "add A 3", *ending, "abandon A", "start"]
+        weakened = self.one(missed, missed, [*ending, self.corrupt()], [*ending, "format A.0"], ending)
+        return [self.write(), *weakened, *self.one([], ["lose A.2"], ["crash A.2"]), "format A.1", "release"]
+
+
+class _DeletionGenerator(_Generator):
+    """Its deleted ledgers wait for minutes, so it uses few bookies."""
+
+    kind = "deletions"
+
+    def __init__(self, seed: int) -> None:
+        super().__init__(seed)
+        self.quorums = self.one("1/1/1", "1/1/1", "1/1/1", "2/2/2")
+        self.bookies = int(self.quorums[0])
+
+    def time(self) -> str:
+        return f"pass {self.one(2, 30, self.random.randrange(700))}"
+
+    def downtime(self, *meanwhile: str) -> list[str]:
+        return [f"{self.one('stop', 'crash')} all", *meanwhile, f"pass {self.one(1, 650, 2000)}", "start"]
+
+    def anything(self) -> str:
+        bookie = self.bookie()
+        return self.one(
+            self.write("B"), "delete B", "delete A", "undo delete", f"gc {bookie}", self.time(),
+            f"stop {bookie}", f"restart {bookie}", "start", "expire", "hold_deletions",
+        )  # fmt: skip
+
+    def time_for_undo(self) -> list[str]:
+        full = [f"fill {self.one(84, 84, 91)}", "restart all"]
+        before = self.one([], ["gc"], [self.time()], full)
+        ending = self.one(
+            ["undo delete"],
+            ["undo delete", self.time(), "delete A", self.time()],
+            [*self.downtime("hold_deletions"), "pass 700", "gc", self.one("undo delete", "resume_deletions")],
+            [f"await_collection {self.one('stop', 'crash')} {self.one(180, 420)}"],
+        )
+        written = [self.write(), self.one("close A", "recover A"), "abandon A"]
+        return [*written, *before, "delete A", *self.one([], self.downtime()), self.time(), *ending]
+
+
+class _ReuseGenerator(_Generator):
+    """Its applications and imports create ledgers with the ids of deleted ones."""
+
+    kind = "reuse"
+
+    def __init__(self, seed: int) -> None:
+        super().__init__(seed)
+        self.bookies = int(self.quorums[0]) + self.one(0, 0, 1)
+
+    def reuse(self, name: str) -> str:
+        creator = self.one("library", "command", "java", "java")
+        return f"reuse {name} A {creator} {self.quorums} {self.random.randrange(4)}"
+
+    def anything(self) -> str:
+        bookie = self.bookie()
+        return self.one(
+            "add A 1", "add B 1", "recover A", "delete A", "undo delete", self.reuse("C"), "autorecovery",
+            "gc", f"gc {bookie}", f"restart {bookie}", f"crash {bookie}", "start", "release", "expire",
+        )  # fmt: skip
+
+    def deletion(self) -> list[str]:
+        return [
+            "delete A",
+            *self.one([], [], ["gc"], [f"gc {self.bookie()}"], [self.gc_hold()], ["restart all"]),
+        ]
+
+    def reused_ids(self) -> list[str]:
+        old = [self.write(), "add A 2", self.one("close A", "close A", "recover A", "abandon A", "add A 1")]
+        meanwhile = self.one([], ["add A 1"], ["add A 1", "add B 2"], ["close A"], ["restart all"], ["gc"])
+        ending = self.one(["abandon B", "recover B"], ["recover B", "add B 1"], ["close B"], [])
+        ending += self.one([], [], [], ["delete B", "undo_deletion A"])
+        return [*old, *self.deletion(), self.reuse("B"), "release", *meanwhile, *ending]
+
+    def imports(self) -> list[str]:
+        ids = self.one("same", "same", "new")
+        exported = [
+            self.write(),
+            *self.one([], [self.write("B"), "close B"]),
+            self.one("close A", "recover A"),
+        ]
+        moment = self.one(
+            f"hold={self.random.randrange(20, 110)}", f"overlap={self.random.randrange(20, 140)}"
+        )
+        begun = f"import {ids} {moment}"
+        failed = self.one(
+            [], [f"import {ids} corrupt"], [begun, "cancel"], [begun, "interrupt"],
+            [begun, "interrupt", "recover_imports"], [begun, "recover_imports", "release"],
+            [begun, f"crash {self.bookie()}", "release"], [begun, f"import {ids}", "release"],
+        )  # fmt: skip
+        return [*exported, "export B A", *self.deletion(), *failed, f"finish_import {ids}", "add A 1"]
+
+
 PROFILES: dict[str, Callable[..., list[str]]] = {
     make.__name__.replace("_", " "): make
     for make in (
@@ -414,6 +529,10 @@ PROFILES: dict[str, Callable[..., list[str]]] = {
         _ShardGenerator.young_ledgers_return,
         _OutageGenerator.outage_after_restarts,
         _OutageGenerator.outage_after_lost_fences,
+        _ErasureGenerator.formats,
+        _DeletionGenerator.time_for_undo,
+        _ReuseGenerator.reused_ids,
+        _ReuseGenerator.imports,
     )
 }
 
@@ -429,13 +548,10 @@ def plan_of(seed: int, profile: str | None = None) -> Plan:
     if profile is None or profile == SHARDS:
         choices = _SHARD_PROFILES if profile else list(PROFILES)
         profile = choices[seed % len(choices)]
-    maintenance = PROFILES[profile] in vars(_MaintenanceGenerator).values()
-    if maintenance:
-        generator: _Generator = _MaintenanceGenerator(seed)
-    elif PROFILES[profile] in vars(_OutageGenerator).values():
-        generator = _OutageGenerator(seed)
-    else:
-        generator = _ShardGenerator(seed) if profile in _SHARD_PROFILES else _Generator(seed)
+    kinds = _Generator, *_Generator.__subclasses__()
+    generator = next(kind for kind in kinds if PROFILES[profile] in vars(kind).values())(seed)
     steps = generator.varied(PROFILES[profile](generator))
     lost_replies = generator.one(0, 0, 0, 0.05)
-    return Plan(seed, generator.bookies, lost_replies, tuple(steps), profile, maintenance, generator.shards)
+    return Plan(
+        seed, generator.bookies, lost_replies, tuple(steps), profile, generator.kind, generator.shards
+    )

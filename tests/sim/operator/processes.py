@@ -88,6 +88,7 @@ class Process(SimLoop):
         self.hold_at: int | None = None  # messages that pass before the hold
         self.sessions: list[Session] = []
         self.transports: list[Transport] = []
+        self._calls: list[asyncio.Task[None]] = []
         self._held: list[asyncio.Future[None]] | None = None
         self._arrives_at = 0
         machines.processes.append(self)
@@ -102,6 +103,7 @@ class Process(SimLoop):
         """Run a coroutine. It may fail with an error of bkctl's; any other exception ends the simulation."""
 
         async def run() -> None:
+            self._calls.append(task := asyncio.current_task(self))
             try:
                 await work
             except UnexpectedConditionError as error:
@@ -112,9 +114,15 @@ class Process(SimLoop):
                 self.fail(error)
             finally:
                 self.busy -= 1
+                self._calls.remove(task)
 
         self.busy += 1
         self.post_event(self.create_task, run())
+
+    def cancel(self) -> None:
+        """Cancel the running calls."""
+        for task in self._calls:
+            self.post_event(task.cancel)
 
     def log(self, text: str) -> None:
         if not self.over:

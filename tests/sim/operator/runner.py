@@ -16,15 +16,25 @@ from bkctl.metadata.recording_tree import NodeChange
 from bkctl.operations.bookies import decommission
 from bkctl.operations.metadata import undo_log
 from bkctl.operations.metadata.changes import RecordedChange
+from tests.sim.operator.deletions import DeletionSimulation
+from tests.sim.operator.erasure import ErasureSimulation
 from tests.sim.operator.maintenance import MaintenanceSimulation
 from tests.sim.operator.outages import OutageSimulation
 from tests.sim.operator.plans import Plan
+from tests.sim.operator.reuse import ReuseSimulation
 from tests.sim.operator.shard_simulation import ShardSimulation
 from tests.sim.operator.simulation import Command, Simulation, simulated_surroundings
 from tests.sim.simulation import raise_failure
 from tests.sim.world import World
 
 _MEMORY_DIRECTORY = "/dev/shm" if os.access("/dev/shm", os.W_OK) else None
+_SIMULATIONS: dict[str, type[Simulation]] = {
+    "": OutageSimulation,
+    "maintenance": MaintenanceSimulation,
+    "erasure": ErasureSimulation,
+    "deletions": DeletionSimulation,
+    "reuse": ReuseSimulation,
+}
 
 
 class _UndoRecord:
@@ -59,7 +69,7 @@ def run(plan: Plan, *, trace: bool = False) -> Simulation:
     """Run `plan`. Raises ViolationError for a violation, and SimulationError for any other failure."""
     world = World(plan.seed, trace=trace)
     directory = Path(tempfile.mkdtemp(prefix="bkctl-sim-", dir=_MEMORY_DIRECTORY))
-    kind = MaintenanceSimulation if plan.maintenance else ShardSimulation if plan.shards else OutageSimulation
+    kind = ShardSimulation if plan.shards else _SIMULATIONS[plan.kind]
     simulation = kind(plan, world, directory)
     failures: list[BaseException] = []
     with _simulated(world, simulation):

@@ -201,6 +201,10 @@ class Simulation:
         if name in self._writers and not (process := self._writers[name][0]).over:
             self._call(process, self._writers[name][1].close())
 
+    def do_abandon(self, name: str) -> None:
+        if name in self._writers:
+            self._writers[name][0].kill()
+
     def do_autorecovery(self) -> None:
         settings = BookieSettings(
             metadata_uri=URI,
@@ -417,6 +421,10 @@ class Simulation:
     def do_crash(self, word: str) -> None:
         for bookie in self._bookies(word):
             bookie.crash()
+
+    def do_restart(self, word: str) -> None:
+        self.do_crash(word)
+        self.do_start(word)
 
     def do_corrupt(self, word: str, name: str, entry: str) -> None:
         ledger = self._ledger(name)

@@ -78,6 +78,8 @@ def test_the_seeds_reach_every_operation():
         *("entry given up", "end given up"),
         *("maintenance granted", "maintenance refused", "rolling restart finished", "directory offline"),
         *("ledger retained", "repair awaited", "bookie partitioned", "bookie crashed"),
+        *("format permitted", "format refused", "deletion requested", "deletion became due"),
+        *("id reused by library", "id reused by java", "import: imported", "import: failed"),
     }
     covered = Counter()
     for seed in range(1000):
