@@ -364,7 +364,7 @@ MUTANTS = [
     Mutant(
         "O51",
         "a recovery takes the entries of a deleted ledger for those of a new one with its id",
-        lambda: patch.object(succession, "find_owner", lambda *_: Owner.CURRENT),
+        lambda: patch.object(succession, "find_owner", lambda *_, **_named: Owner.CURRENT),
         "reused ids",
         50,
     ),

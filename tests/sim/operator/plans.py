@@ -492,14 +492,12 @@ class _ReuseGenerator(_Generator):
             *self.one([], [self.write("B"), "close B"]),
             self.one("close A", "recover A"),
         ]
-        moment = self.one(
-            f"hold={self.random.randrange(20, 110)}", f"overlap={self.random.randrange(20, 140)}"
-        )
-        begun = f"import {ids} {moment}"
+        begun = f"begin_import {ids} {self.one(1, 1, 2)} {self.random.randrange(25)}"
         failed = self.one(
             [], [f"import {ids} corrupt"], [begun, "cancel"], [begun, "interrupt"],
-            [begun, "interrupt", "recover_imports"], [begun, "recover_imports", "release"],
-            [begun, f"crash {self.bookie()}", "release"], [begun, f"import {ids}", "release"],
+            [begun, "interrupt", "recover_imports"], [begun, "recover_imports"],
+            [begun, f"crash {self.bookie()}"], [begun, f"import {ids}"],
+            [f"import {ids} hold={self.random.randrange(90)}", self.one("interrupt", "cancel", "expire")],
         )  # fmt: skip
         return [*exported, "export B A", *self.deletion(), *failed, f"finish_import {ids}", "add A 1"]
 

@@ -22,6 +22,7 @@ from tests.sim.operator.oracle import NAME_KEY, Ledger
 from tests.sim.operator.plans import Step
 from tests.sim.operator.processes import URI, Process
 from tests.sim.operator.simulation import Command, Simulation
+from tests.sim.world import S
 
 
 class ReuseSimulation(Simulation):
@@ -64,7 +65,7 @@ class ReuseSimulation(Simulation):
                 )
 
     def _excuse_unfenced_writer(self, ledger: Ledger, has_reconnected: bool) -> None:
-        """Excuse the documented limit: bookies know a former writer without a fence only by its connection."""
+        """Excuse the documented limit: without a fence, only its connection identifies a former writer."""
         successors = [each for each in self.oracle.ledgers.values() if each.path in ("", ledger.path)]
         if has_reconnected and len(successors) > 1:
             self.oracle.mix(successors, "a former writer without a fence reconnects")
@@ -102,6 +103,15 @@ class ReuseSimulation(Simulation):
             if state == "corrupt":
                 archive = b"?entry".join(archive.rsplit(b"<entry", 1))
             self._with_client("import", partial(self._import, archive, ids == "new"))
+
+    def do_begin_import(self, ids: str, count: str, milliseconds: str) -> None:
+        """Start an import, and continue this long after it has created `count` ledgers."""
+        wanted, deadline = len(self.oracle.ledgers) + int(count), self.world.now + S
+        self.do_import(ids)
+        started, self._started = self._started, []
+        while len(self.oracle.ledgers) < wanted and self.world.now < deadline and any(p.busy for p in started):
+            self.do_sleep("1")
+        self.do_sleep(milliseconds)
 
     async def _import(self, archive: bytes, new_ids: bool, client: BookKeeper) -> list[BkctlError | None]:
         result = await BookKeeperAdmin.from_client(client).import_ledgers(
