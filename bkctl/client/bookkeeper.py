@@ -299,7 +299,7 @@ class BookKeeper:
         else:
             plan = await self.reused_ids.prepare(wanted_id, schedule, custom_metadata or {})
             ensemble = plan.ensemble
-            if plan.states:  # a client of the earlier ledger must not win a compare-and-set
+            if plan.may_be_reused:  # a client of the earlier ledger must not win a compare-and-set
                 versioning = self.metadata.ledgers.recreating(wanted_id)
         await self._retry_store(partial(self.metadata.addresses.prefetch, ensemble))
         metadata = LedgerMetadata(

@@ -20,6 +20,7 @@ from bkctl.errors import (
     UnexpectedConditionError,
 )
 from bkctl.formats.entry import Digester
+from bkctl.formats.ledger_identity import identity_of
 from bkctl.metadata.ledgers import LedgerManager
 from bkctl.quorum.actions import (
     Action,
@@ -268,7 +269,11 @@ class RecoveryRun:
         response: bytes | BookKeeperError
         try:
             channel = self._pool.channel(action.bookie_id, recovery=True)
-            response = await channel.read_last(self._ledger_id, fence_key=self._digester.master_key)
+            response = await channel.read_last(
+                self._ledger_id,
+                fence_key=self._digester.master_key,
+                identity=identity_of(self._machine.metadata),
+            )
         except BookKeeperError as error:
             response = error
         self._perform(self._machine.fenced, action.bookie_index, response)

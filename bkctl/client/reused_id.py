@@ -9,8 +9,9 @@ For an id that was never used, this costs one request to each bookie of the ense
 
 import asyncio
 from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
+from functools import partial
 
 from bkctl.client.transport.pool import BookiePool
 from bkctl.errors import (
@@ -23,6 +24,7 @@ from bkctl.errors import (
 )
 from bkctl.formats.id_state import IdState
 from bkctl.formats.ledger_identity import IMPORTING_KEY
+from bkctl.metadata.deletion_pause import are_deletions_paused
 from bkctl.metadata.store import MetadataStore
 from bkctl.quorum.schedule import RoundRobinSchedule
 from bkctl.runtime import running_time
@@ -43,11 +45,16 @@ class IdPlan:
     """Where a ledger with a chosen id can be created.
 
     Attributes:
-        states: What each registered bookie has under the id. It is empty if the id was never used.
+        states: What each queried bookie has under the id.
     """
 
     ensemble: tuple[BookieId, ...]
     states: _States
+
+    @property
+    def may_be_reused(self) -> bool:
+        """Whether an earlier ledger may have had the id."""
+        return any(state is not IdState.UNUSED for state in self.states.values())
 
     def bookies(self, *states: IdState) -> list[BookieId]:
         """Return the bookies that have reported one of these states, in order."""
@@ -91,14 +98,20 @@ class ReusedIds:
         """
         ensemble = await self._choose(quorums, custom_metadata, ())
         states = await self._query(ensemble, ledger_id, timeout_s=_FIRST_RESPONSE_S)
+        if unresponsive := [each for each in ensemble if states[each] is None]:
+            with suppress(NotEnoughBookiesError):  # such a bookie detects a reuse itself
+                ensemble = await self._choose(quorums, custom_metadata, unresponsive)
+                states |= await self._query({*ensemble} - {*states}, ledger_id, timeout_s=_FIRST_RESPONSE_S)
         if all(state in (None, IdState.UNUSED) for state in states.values()):
-            return IdPlan(ensemble, {})
+            return IdPlan(ensemble, states)
         ledgers = self._store.ledgers
         retry = ledgers.retry_policy(self._store_timeout_ms)
         if await retry.call(lambda: ledgers.exists(ledger_id)):
             raise LedgerExistsError(f"ledger {ledger_id} already exists; choose another id")
         registered = (await retry.call(self._store.registration.sets)).registered
         states |= await self._query((each for each in registered if states.get(each) is None), ledger_id)
+        if await retry.call(partial(are_deletions_paused, self._store.tree, self._store.root)):
+            states |= {each: IdState.KEPT for each in states if states[each] is IdState.REMOVABLE}
         return await self._plan(ledger_id, quorums, custom_metadata, states)
 
     async def prepare(

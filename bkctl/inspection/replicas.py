@@ -148,7 +148,12 @@ async def _survey_bookies(
             replica = replicas[position]
             extra = report.beyond if beyond and replica.segment == len(metadata.segments) - 1 else 0
             replica = replace(
-                replica, found=report.found, unknown=report.unknown, beyond=extra, error=report.error
+                replica,
+                found=report.found,
+                unknown=report.unknown,
+                beyond=extra,
+                error=report.error,
+                is_denied=report.is_denied,
             )
             replicas[position] = _apply_loss_record(replica, given_up)
 

@@ -125,6 +125,7 @@ def _end_in_doubt(found: ReplicaSurvey, later: BookieStatuses) -> str | None:
         and (
             replica.missing
             or replica.unknown
+            or replica.is_denied
             or any(
                 each[replica.bookie_id].response is not LacResponse.ENTRIES
                 for each in (found.statuses, later)

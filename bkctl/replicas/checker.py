@@ -82,12 +82,14 @@ class StripeReport:
         unknown: The number of entries that were read and were neither returned nor denied.
         beyond: The number of entries that the bookie lists after the ledger's known end.
         error: The last error.
+        is_denied: Whether the bookie has responded that it does not have this ledger.
     """
 
     found: GapFinder | None
     unknown: int = 0
     beyond: int = 0
     error: str | None = None
+    is_denied: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -333,7 +335,9 @@ class LedgerChecker(ReplicaLister):
                 return _compare(listed, stripes, last_entry_id)
             reason = listed.reason
         except NEGATIVE:
-            return _compare(Availability(), stripes, last_entry_id)
+            return [
+                replace(each, is_denied=True) for each in _compare(Availability(), stripes, last_entry_id)
+            ]
         except WriteOnReadOnlyBookieError:
             return [StripeReport(None, error="its directory for this ledger is offline") for _ in stripes]
         except (BookKeeperError, CorruptDataError) as error:

@@ -69,7 +69,13 @@ class ClientConnectionV3:
         return b"".join(frames)
 
     def fencing_read(
-        self, ledger_id: int, entry_id: int, master_key: bytes, *, high_priority: bool = False
+        self,
+        ledger_id: int,
+        entry_id: int,
+        master_key: bytes,
+        *,
+        high_priority: bool = False,
+        identity: bytes | None = None,
     ) -> tuple[int, bytes]:
         """Fence the ledger and read an entry, or the last one for -1. The response is the entry."""
         txn_id = self._expect(pb.READ_ENTRY, ledger_id, entry_id, _read_body, "recover")
@@ -79,6 +85,8 @@ class ClientConnectionV3:
         read.entryId = entry_id
         read.masterKey = master_key
         read.flag = pb.ReadRequest.FENCE_LEDGER
+        if identity is not None:
+            read.ledgerIdentity = identity
         return txn_id, encode(request)
 
     def read_entry(self, ledger_id: int, entry_id: int) -> tuple[int, bytes]:

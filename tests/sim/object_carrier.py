@@ -147,7 +147,9 @@ class ObjectChannel:
         assert isinstance(response, bytes)
         return response
 
-    async def read_last(self, ledger_id: int, *, fence_key: bytes | None = None) -> bytes:
+    async def read_last(
+        self, ledger_id: int, *, fence_key: bytes | None = None, identity: bytes | None = None
+    ) -> bytes:
         return await self.read_entry(ledger_id, LAST_ENTRY, fence_key=fence_key)
 
     async def read_entries(self, ledger_id: int, entry_ids: Sequence[int]) -> list[bytes | BookKeeperError]:

@@ -197,10 +197,18 @@ class BookieChannel:
         return connection.request(*request, self._read_timeout_ms)
 
     def _fencing_read(
-        self, ledger_id: int, entry_id: int, key: bytes, *, high_priority: bool
+        self,
+        ledger_id: int,
+        entry_id: int,
+        key: bytes,
+        *,
+        high_priority: bool = False,
+        identity: bytes | None = None,
     ) -> Awaitable[Any]:
         connection = self._open_v3()
-        request = connection.machine.fencing_read(ledger_id, entry_id, key, high_priority=high_priority)
+        request = connection.machine.fencing_read(
+            ledger_id, entry_id, key, high_priority=high_priority, identity=identity
+        )
         return connection.request(*request, self._read_timeout_ms)
 
     async def _read(self, send: Callable[..., Awaitable[Any]], *arguments: object, **options: object) -> Any:
@@ -297,9 +305,17 @@ class BookieChannel:
 
         return cast("Sequence[bytes]", await self._read(self._request, Release.BATCH_READS, request))
 
-    async def read_last(self, ledger_id: int, *, fence_key: bytes | None = None) -> bytes:
-        """Read the bookie's last entry of a ledger; see `read_entry`."""
-        return await self.read_entry(ledger_id, INVALID_ENTRY_ID, fence_key=fence_key)
+    async def read_last(
+        self, ledger_id: int, *, fence_key: bytes | None = None, identity: bytes | None = None
+    ) -> bytes:
+        """Read the bookie's last entry of a ledger; see `read_entry`.
+
+        With the ledger's `identity`, the bookie need not read the metadata to rule out a reused id.
+        """
+        if fence_key is None:
+            return await self.read_entry(ledger_id, INVALID_ENTRY_ID)
+        fence = partial(self._fencing_read, ledger_id, INVALID_ENTRY_ID, fence_key, identity=identity)
+        return cast(bytes, await self._read(fence))
 
     async def read_lac(self, ledger_id: int) -> tuple[bytes | None, bytes | None]:
         """Return the explicit LAC packet and the last entry. At most one of them is None."""

@@ -5,6 +5,7 @@ denials from a bookie that is gone, is in limbo or has a corrupt replica.
 
 The ledger then ends at the last entry that the remaining bookies have without a gap, and never before a known
 LAC. A corrupt entry that intact ones follow is not a gap: it stays inside the ledger as a lost entry.
+It also ends before an entry that may be left over from an earlier ledger with the same id.
 """
 
 import asyncio
@@ -23,10 +24,12 @@ from bkctl.quorum.lac import NEGATIVE, lac_of_response
 from bkctl.quorum.schedule import RoundRobinSchedule
 from bkctl.replicas.fragments import segments_with_ends
 from bkctl.replicas.sources import SegmentReader
+from bkctl.runtime.batches import batched
 from bkctl.types import BookieId, BookieIndex, EntryId, LedgerId, LedgerMetadata, MetadataState, Versioned
 
 _POLL_S = 1.0
 _WINDOW_ENTRIES = 1_000  # the search for stored entries stops after this many missing ones
+_READS_AT_ONCE = 64
 _UNDECIDED = (DataUnknownError, ReadError)  # the bookie is in limbo, or cannot read its replica
 
 log = logging.getLogger(__name__)
@@ -95,16 +98,47 @@ class LedgerEndFinder:
                     its_lac, its_last = await self._last_entry(ledger_id, metadata, bookie_id, fence=fence)
                     lac, stored_until = max(lac, its_lac), max(stored_until, its_last)
                     deciding.append(BookieIndex(index))
-        last, first_unreadable, discarded = await self._tail(
-            ledger_id, metadata, registered, lac, stored_until
-        )
+        last, first_unreadable, intact = await self._tail(ledger_id, metadata, registered, lac, stored_until)
+        leftover = None
+        if metadata.state is MetadataState.IN_RECOVERY and len(deciding) == len(
+            {*segment.ensemble} & {*registered}
+        ):
+            leftover = await self._find_leftover(ledger_id, metadata, deciding, intact.within(lac + 1, last))
+        if leftover is not None:
+            last = leftover - 1
+        discarded = intact.count - intact.within(lac + 1, last).count
         readable, length = await self._last_readable(ledger_id, metadata, registered, last)
         recoverable = (
-            schedule.covers_ensemble(deciding)
+            leftover is None
+            and schedule.covers_ensemble(deciding)
             and readable == last
             and await self._is_decided(ledger_id, metadata, registered, EntryId(first_unreadable))
         )
         return LedgerEnd(EntryId(last), length, not recoverable, discarded)
+
+    async def _find_leftover(
+        self,
+        ledger_id: LedgerId,
+        metadata: LedgerMetadata,
+        deciding: Collection[BookieIndex],
+        intact: EntrySet,
+    ) -> int | None:
+        """Return the first of the `intact` entries that no bookie returns to a recovery, or None."""
+        schedule, key = RoundRobinSchedule.of(metadata), Digester.of(metadata).master_key
+
+        async def is_returned(entry_id: int) -> bool:
+            for index in filter(deciding.__contains__, schedule.write_set(EntryId(entry_id))):
+                channel = self._client.pool.channel(metadata.last_segment.ensemble[index], recovery=True)
+                with suppress(*NEGATIVE, *_UNDECIDED):
+                    await channel.read_entry(ledger_id, entry_id, fence_key=key)
+                    return True
+            return False
+
+        for entry_ids in batched(intact, _READS_AT_ONCE):
+            returned = await asyncio.gather(*map(is_returned, entry_ids))
+            if not all(returned):
+                return entry_ids[returned.index(False)]
+        return None
 
     async def _last_entry(
         self, ledger_id: LedgerId, metadata: LedgerMetadata, bookie_id: BookieId, *, fence: bool
@@ -128,8 +162,8 @@ class LedgerEndFinder:
         registered: Collection[BookieId],
         lac: int,
         stored_until: int,
-    ) -> tuple[int, int, int]:
-        """Read past `lac`. Return the end, the first unreadable entry, and how many are discarded."""
+    ) -> tuple[int, int, EntrySet]:
+        """Read past `lac`. Return the end, the first unreadable entry, and the intact entries."""
         sources = SegmentReader(
             self._client.copies.entries, ledger_id, metadata, metadata.last_segment, registered
         )
@@ -149,7 +183,7 @@ class LedgerEndFinder:
         unreadable = EntrySet.of_ranges(step, [(start, first)]) - intact
         gap = (unreadable - corrupt).within(lac + 1, first).first
         last = max([lac, *(run[1] for run in intact.within(start, gap).runs)])
-        return last, unreadable.first, intact.within(last + 1, first).count
+        return last, unreadable.first, intact
 
     async def _last_readable(
         self, ledger_id: LedgerId, metadata: LedgerMetadata, registered: Collection[BookieId], last: int

@@ -1,15 +1,18 @@
 """Keeps a recovery from taking the entries of a deleted ledger for those of a new one with the same id.
 
 If the new writer has crashed before its first add, the fence is the first that a bookie learns of the new
-ledger. While the journal syncs that fence, the bookie therefore reads the ledger's metadata. As in
-`fence_lookup`, it waits only briefly for a slow store, so that recoveries stay available.
+ledger. bkctl's client sends the ledger's identity with its fence. Unless that matches, the bookie reads the
+metadata while the journal syncs the fence. As in `denial_check`, the response waits for a slow store. That
+delays no recovery of the Java client, whose denials need the store anyway.
 """
 
 from collections.abc import Callable
 from functools import partial
 
-from bkctl.errors import BookKeeperError, DataUnknownError
+from bkctl.errors import BookKeeperError, DataUnknownError, TooManyRequestsError
+from bkctl.formats.ledger_identity import is_from_metadata, is_reuse, is_well_formed
 from bkctl.metadata.store import MetadataStore
+from bkctl.server.denial_check import ABANDONED_S
 from bkctl.server.life_cycle.succession import Completion, Successions
 from bkctl.server.life_cycle.table import Request
 from bkctl.server.metadata_lookup import Found, MetadataLookup
@@ -35,14 +38,14 @@ class RecoveryCheck:
         self._waiting: dict[LedgerId, list[Completion]] = {}
         self._errors: dict[LedgerId, str] = {}
 
-    def begin(self, ledger: LedgerDescriptor, *, is_first_read: bool) -> None:
+    def begin(self, ledger: LedgerDescriptor, identity: bytes, *, is_first_read: bool) -> None:
         """Start the check for a recovery's first read, or repeat one that has failed."""
         ledger_id = LedgerId(ledger.ledger_id)
-        is_due = ledger_id in self._errors or (is_first_read and ledger.highest_entry_id >= 0)
+        is_due = ledger_id in self._errors or (is_first_read and _may_be_another(ledger, identity))
         if is_due and ledger_id not in self._waiting:
             self._waiting[ledger_id] = []
             self._lookup.request(
-                ledger_id, partial(self._on_found, ledger_id), partial(self._decide_without_store, ledger_id)
+                ledger_id, partial(self._on_found, ledger_id), partial(self._drop_if_abandoned, ledger_id)
             )
 
     def when_checked(self, ledger_id: LedgerId, then: Completion) -> None:
@@ -56,8 +59,11 @@ class RecoveryCheck:
         self._on_metadata(ledger_id, found)
         self._successions.admit(Request.FENCE, ledger_id, found, partial(self._finish, ledger_id))
 
-    def _decide_without_store(self, ledger_id: LedgerId, _waited_s: float) -> bool:
-        self._release(ledger_id)
+    def _drop_if_abandoned(self, ledger_id: LedgerId, waited_s: float) -> bool:
+        if waited_s < ABANDONED_S:
+            return False
+        for then in self._waiting.pop(ledger_id):
+            then(TooManyRequestsError("the metadata store does not respond"))
         return True
 
     def _finish(self, ledger_id: LedgerId, error: BookKeeperError | None) -> None:
@@ -65,11 +71,15 @@ class RecoveryCheck:
             self._errors.pop(ledger_id, None)
         else:
             self._errors[ledger_id] = f"ledger {ledger_id}: {error}"
-        self._release(ledger_id)
-
-    def _release(self, ledger_id: LedgerId) -> None:
         for then in self._waiting.pop(ledger_id):
             self.when_checked(ledger_id, then)
+
+
+def _may_be_another(stored: LedgerDescriptor, identity: bytes) -> bool:
+    """Return whether the metadata could show that the stored entries belong to another ledger."""
+    if stored.highest_entry_id < 0 or not is_from_metadata(stored.identity):
+        return False
+    return not is_well_formed(identity) or is_reuse(stored.identity, identity) is not False
 
 
 def _is_in_recovery(found: Found) -> bool:

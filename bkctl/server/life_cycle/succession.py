@@ -113,8 +113,6 @@ class Successions:
             return state
         if not self._deletions.may_delete:
             return IdState.STORED
-        if await self._are_deletions_paused():
-            return IdState.KEPT
         if not free:
             return state
         result: asyncio.Queue[BookKeeperError | None] = asyncio.Queue()
@@ -123,14 +121,6 @@ class Successions:
             raise WriteError(str(error))
         state = self._state_of(ledger_id)
         return IdState.KEPT if state is IdState.REMOVABLE else state
-
-    async def _are_deletions_paused(self) -> bool:
-        store = self._guard.store
-        try:
-            await store.tree.sync(store.root)
-            return await are_deletions_paused(store.tree, store.root)
-        except MetadataStoreError as error:
-            raise DataUnknownError(f"cannot check whether deletions are paused: {error}") from error
 
     def _state_of(self, ledger_id: LedgerId) -> IdState:
         stage, outcome = decide(Request.REUSE, self._bookie.life_cycles.stages(ledger_id))

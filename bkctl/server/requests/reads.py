@@ -159,9 +159,15 @@ class ReadProcessor:
         self.note_queued(peer, 1, _READ_BYTES)
 
     def fencing_read(
-        self, peer: ReadPeer, ledger_id: int, entry_id: int, master_key: bytes, respond: ReadCallback
+        self,
+        peer: ReadPeer,
+        ledger_id: int,
+        entry_id: int,
+        master_key: bytes,
+        respond: ReadCallback,
+        identity: bytes = b"",
     ) -> None:
-        """Fence the ledger, and `read` once the fence is durable."""
+        """Fence the ledger, and `read` once the fence is durable. `identity` is the client's, if any."""
         checked = partial(self.respond_to_fencing_read, peer, ledger_id, entry_id, master_key, respond)
 
         def read(error: BookKeeperError | None) -> None:
@@ -171,11 +177,13 @@ class ReadProcessor:
                 checked(error)
 
         try:
-            peer.account.until(partial(self._fence, ledger_id, entry_id, master_key), read)
+            peer.account.until(partial(self._fence, ledger_id, entry_id, master_key, identity=identity), read)
         except BookKeeperError as error:
             checked(error.with_traceback(None))
 
-    def _fence(self, ledger_id: int, entry_id: int, master_key: bytes, then: Completion) -> None:
+    def _fence(
+        self, ledger_id: int, entry_id: int, master_key: bytes, then: Completion, identity: bytes = b""
+    ) -> None:
         """Fence a ledger, and call `then` once a recovery may read the entry.
 
         The fences of one iteration share a group commit, and end the coalescer's hold.
@@ -187,7 +195,7 @@ class ReadProcessor:
         if self._recoveries is None or ledger is None:
             bookie.fence(ledger_id, master_key, partial(check_entry, None))
             return
-        self._recoveries.begin(ledger, is_first_read=entry_id == LAST_ENTRY or not ledger.fenced)
+        self._recoveries.begin(ledger, identity, is_first_read=entry_id == LAST_ENTRY or not ledger.fenced)
         bookie.fence(
             ledger_id, master_key, partial(self._recoveries.when_checked, LedgerId(ledger_id), check_entry)
         )

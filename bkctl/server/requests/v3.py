@@ -181,7 +181,9 @@ class RequestProcessorV3:
             else:
                 peer.send_soon(v3.encode_response(request, code_of_error(result)))
 
-        self._reads.fencing_read(peer, read.ledgerId, read.entryId, read.masterKey, respond)
+        self._reads.fencing_read(
+            peer, read.ledgerId, read.entryId, read.masterKey, respond, read.ledgerIdentity
+        )
 
     def _long_poll(self, peer: ReadPeer, request: pb.Request) -> None:
         """Wait for a LAC above `previousLAC`, a fence or the timeout; then read."""

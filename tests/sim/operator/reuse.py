@@ -109,7 +109,9 @@ class ReuseSimulation(Simulation):
         wanted, deadline = len(self.oracle.ledgers) + int(count), self.world.now + S
         self.do_import(ids)
         started, self._started = self._started, []
-        while len(self.oracle.ledgers) < wanted and self.world.now < deadline and any(p.busy for p in started):
+        while (
+            len(self.oracle.ledgers) < wanted and self.world.now < deadline and any(p.busy for p in started)
+        ):
             self.do_sleep("1")
         self.do_sleep(milliseconds)
 

@@ -227,7 +227,9 @@ class FakeChannel:
             await asyncio.Event().wait()
         return Availability.of(sorted(self._bookie.ledgers[ledger_id]))
 
-    async def read_last(self, ledger_id: int, *, fence_key: bytes | None = None) -> bytes:
+    async def read_last(
+        self, ledger_id: int, *, fence_key: bytes | None = None, identity: bytes | None = None
+    ) -> bytes:
         return await self.read_entry(ledger_id, -1, fence_key=fence_key)
 
     async def read_lac(self, ledger_id: int) -> tuple[bytes | None, bytes | None]:

@@ -13,8 +13,9 @@ from bkctl.formats.ledger_identity import identity_of
 from bkctl.formats.pb import wire_pb2 as pb
 from bkctl.metadata.deletion_pause import set_deletions_paused
 from bkctl.runtime.timestamps import now_ms
+from bkctl.server.denial_check import ABANDONED_S
 from bkctl.types import MetadataState
-from tests.support.embedded_bookie import Wire, fence, read
+from tests.support.embedded_bookie import KEY, Wire, fence, read
 from tests.support.sweeps import sweep
 from tests.unit.server.gc_world import ME, described, world
 from tests.unit.server.word_entries import (
@@ -166,7 +167,7 @@ async def test_paused_deletions_also_protect_a_ledger_from_its_successor(tmp_pat
     async with world(tmp_path, **CHECKED) as w:
         await write_old(w)
         await set_deletions_paused(w.store.tree, w.store.root, True)
-        await reuse(w, "announced")
+        await reuse(w)
         assert await add_all(w.wire, entries("new0")) == ["EIO"]
         assert await recover(w) == (0, UNKNOWN)
         assert await content(w) == STORED
@@ -190,7 +191,7 @@ async def test_a_list_has_no_entries_of_another_ledger(tmp_path):
         assert [await is_listed(each) for each in (old, new)] == [False, True]
 
 
-async def test_a_recovery_reads_the_metadata_once_and_is_served_without_the_store(tmp_path):
+async def test_a_recovery_reads_the_metadata_once_unless_it_has_the_identity(tmp_path):
     async with world(tmp_path, **CHECKED) as w:
         await write_old(w)
         await w.rewrite(7, replace(described([ME]), state=MetadataState.IN_RECOVERY))
@@ -199,8 +200,14 @@ async def test_a_recovery_reads_the_metadata_once_and_is_served_without_the_stor
         with patch.object(ledgers, "read_many", wraps=ledgers.read_many) as reads:
             assert await recover(w) == (2, "ENOENTRY")
         assert reads.call_count == 1
+        identity = identity_of((await w.store.ledgers.read(7)).value)
         w.server.store.tree.suspend()
-        assert [await w.read(7, entry_id, fencing=True) for entry_id in (-1, 0)] == [OK, OK]
+        wire, fencing = await Wire.to(w.server), {"flag": pb.ReadRequest.FENCE_LEDGER, "masterKey": KEY}
+        last = await wire.ask_v3(pb.READ_ENTRY, ledgerId=7, entryId=-1, ledgerIdentity=identity, **fencing)
+        assert (last.status, await w.read(7, 0, fencing=True)) == (pb.EOK, OK)
+        w.wire.send(fence(7, -1).encode())
+        with pytest.raises(TimeoutError):  # Pulsar would take an error for lost data
+            await w.wire.frame(2 * ABANDONED_S)
 
 
 @pytest.mark.parametrize(
