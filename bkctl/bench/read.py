@@ -19,7 +19,7 @@ from bkctl.bench.load import (
 )
 from bkctl.bench.processes import Processes, describe_machine
 from bkctl.errors import NoSuchEntryError
-from bkctl.operations.ledgers.create import open_reader
+from bkctl.operations.ledgers.reading import open_reader
 from bkctl.operations.progress import ProgressCallback
 from bkctl.runtime.histogram import Histogram
 from bkctl.types import EntryId, LedgerId

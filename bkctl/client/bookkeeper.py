@@ -24,14 +24,13 @@ from bkctl.client.arguments import check_bytes, check_ledger_options, checked_le
 from bkctl.client.ensemble.bookie_watcher import BookieWatcher
 from bkctl.client.factory import client_settings, open_store, select_cluster
 from bkctl.client.options import ClientOptions
-from bkctl.client.reader import LedgerReader
+from bkctl.client.reader import LedgerReader, reject_unfinished_import
 from bkctl.client.recovery import OnProgress, RecoveryReport, RecoveryRun
 from bkctl.client.repair.backfill import Backfill
 from bkctl.client.reused_id import ReusedIds
 from bkctl.client.settings import ClientSettings
 from bkctl.client.transport.handshake import credentials_of
 from bkctl.client.transport.pool import BookiePool
-from bkctl.client.unfinished_import import reject_unfinished_import
 from bkctl.client.write.batcher import AddBatcher
 from bkctl.client.write.timeouts import CHECKS_PER_TIMEOUT, SharedTimer
 from bkctl.client.writer import LedgerWriter

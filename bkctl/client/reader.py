@@ -39,6 +39,7 @@ from bkctl.errors import (
 )
 from bkctl.formats.entry import Digester, read_header
 from bkctl.formats.entry_set import EntrySet
+from bkctl.formats.ledger_identity import IMPORTING_KEY
 from bkctl.formats.loss_record import KEY as LOSS_RECORD_KEY
 from bkctl.formats.loss_record import LossRecord
 from bkctl.metadata.ledgers import LedgerManager
@@ -702,3 +703,12 @@ async def _as_completed(coroutines: list[Coroutine[Any, Any, T]]) -> AsyncGenera
                 yield task.result()
     finally:
         await cancel(running)
+
+
+def reject_unfinished_import(ledger_id: LedgerId, metadata: LedgerMetadata) -> None:
+    """Raise ReadError if an import has created the ledger and has not completed it."""
+    if IMPORTING_KEY in metadata.custom_metadata:
+        raise ReadError(
+            f"ledger {ledger_id} may be incomplete, because its import has not finished; wait for"
+            " 'bkctl ledger import', or run it again"
+        )

@@ -22,13 +22,13 @@ from bkctl.errors import (
     LedgerFencedError,
     NotEnoughBookiesError,
 )
-from bkctl.formats.id_state import IdState
 from bkctl.formats.ledger_identity import IMPORTING_KEY
 from bkctl.metadata.deletion_pause import are_deletions_paused
 from bkctl.metadata.store import MetadataStore
 from bkctl.quorum.schedule import RoundRobinSchedule
 from bkctl.runtime import running_time
 from bkctl.types import BookieId, LedgerId
+from bkctl.wire.events import IdState
 
 _FIRST_RESPONSE_S = 2.0  # an unresponsive bookie must not delay an unused id for a whole read timeout
 

@@ -17,7 +17,7 @@ from itertools import chain
 
 from bkctl.client.bookkeeper import BookKeeper
 from bkctl.client.read.read_ahead import ReadAhead
-from bkctl.client.unfinished_import import reject_unfinished_import
+from bkctl.client.reader import reject_unfinished_import
 from bkctl.errors import (
     BkctlError,
     MetadataStoreError,

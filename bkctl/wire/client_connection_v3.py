@@ -13,7 +13,6 @@ from typing import Any, NamedTuple
 from bkctl.errors import BookKeeperError, CorruptDataError, ReadError, WriteError
 from bkctl.formats.availability import Availability
 from bkctl.formats.frame import FRAME_BYTES_MAX, FrameDecoder
-from bkctl.formats.id_state import IdState
 from bkctl.formats.pb import wire_pb2 as pb
 from bkctl.formats.request_v3 import (
     FREE_DISK_SPACE,
@@ -26,7 +25,7 @@ from bkctl.formats.request_v3 import (
     status_of,
 )
 from bkctl.formats.result_code import ResultCode, error_from_status, explain_unauthenticated
-from bkctl.wire.events import AddRejected, AddsStored, Event, LongPollResponse, Response
+from bkctl.wire.events import AddRejected, AddsStored, Event, IdState, LongPollResponse, Response
 
 
 class _Pending(NamedTuple):

@@ -1,5 +1,6 @@
 """The events that the client-side protocol classes decode from a bookie's responses."""
 
+import enum
 from typing import Any, NamedTuple
 
 from bkctl.errors import BookKeeperError
@@ -42,6 +43,21 @@ class PartialResponse(NamedTuple):
 
 
 Event = AddsStored | AddRunsStored | AddRejected | Response | PartialResponse
+
+
+class IdState(enum.IntEnum):
+    """What a bookie has under a ledger id, in ascending order of what prevents its reuse.
+
+    The request is a READ_LAC with the additional field `reuse`. Other bookies ignore that field, and their
+    ordinary response still shows whether they store entries under the id.
+    """
+
+    UNUSED = 0
+    REMOVED = 1  # an earlier ledger had the id, and nothing is left of it
+    REMOVABLE = 2  # the bookie deletes the earlier ledger on request
+    STORED = 3  # the bookie does not delete it on request, but lets a new writer replace its entries
+    KEPT = 4  # the bookie must not delete the earlier ledger
+    FENCED = 5  # the fence of the earlier ledger would stop the new writer too
 
 
 class LongPollResponse(NamedTuple):

@@ -31,12 +31,11 @@ from bkctl.errors import (
 from bkctl.formats.availability import Availability
 from bkctl.formats.bookie_identity import BookieTarget
 from bkctl.formats.entry_batch import CONSECUTIVE, IdPattern
-from bkctl.formats.id_state import IdState
 from bkctl.quorum.fast_path import FastPath
 from bkctl.quorum.responses import note_stored
 from bkctl.types import INVALID_ENTRY_ID, BookieId
 from bkctl.wire.client_connection import ClientConnectionV2
-from bkctl.wire.events import AddRejected, AddRunsStored, AddsStored, LongPollResponse
+from bkctl.wire.events import AddRejected, AddRunsStored, AddsStored, IdState, LongPollResponse
 
 if TYPE_CHECKING:  # the import takes 30 ms, so it is deferred until a v3 connection opens
     from bkctl.wire.client_connection_v3 import ClientConnectionV3

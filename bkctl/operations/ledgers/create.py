@@ -1,4 +1,4 @@
-"""Creates ledgers with default quorum sizes, and opens writers and readers for existing ledgers."""
+"""Creates ledgers with default quorum sizes, and opens writers for existing ledgers."""
 
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
@@ -6,23 +6,20 @@ from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, TypeVar
 
 from bkctl.client.replication import Replication, RequestedReplication
-from bkctl.client.unfinished_import import reject_unfinished_import
 from bkctl.errors import (
     ConflictError,
     LedgerClosedError,
     LedgerExistsError,
     MetadataVersionError,
-    ReadError,
     UnauthorizedAccessError,
 )
-from bkctl.formats.id_state import IdState
 from bkctl.operations.progress import ProgressCallback, notify, warn
 from bkctl.quorum.schedule import RoundRobinSchedule
 from bkctl.types import DigestType, LedgerId, LedgerMetadata, MetadataState, Versioned
+from bkctl.wire.events import IdState
 
 if TYPE_CHECKING:
     from bkctl.client.bookkeeper import BookKeeper
-    from bkctl.client.reader import LedgerReader
     from bkctl.client.writer import LedgerWriter
     from bkctl.metadata.ledgers import LedgerManager
 
@@ -196,23 +193,6 @@ def attach_writer(
         rounds=client.rounds,
         settings=client.settings,
     )
-
-
-async def open_reader(
-    client: "BookKeeper", ledger_id: LedgerId, password: bytes | None, *, follows: bool = False
-) -> "LedgerReader":
-    """Open a ledger without fencing it. If `password` is None, use the one in its metadata."""
-    if password is None:
-        ledgers = client.metadata.ledgers
-        retry = ledgers.retry_policy(client.settings.store_patience_ms if follows else 0)
-        password = (await retry.call(lambda: ledgers.read(ledger_id))).value.password or b""
-    reader = await client.open_ledger_no_recovery(ledger_id, password, follows=follows)
-    try:
-        reject_unfinished_import(ledger_id, reader.metadata)
-    except ReadError:
-        await reader.close()
-        raise
-    return reader
 
 
 async def create_or_undo(create: Awaitable[T], delete: Callable[[T], Awaitable[object]]) -> T:

@@ -7,8 +7,7 @@ from dataclasses import dataclass, replace
 from itertools import accumulate
 from typing import TYPE_CHECKING, BinaryIO
 
-from bkctl.client.reader import FIRST_ENTRY_ID
-from bkctl.client.unfinished_import import reject_unfinished_import
+from bkctl.client.reader import FIRST_ENTRY_ID, reject_unfinished_import
 from bkctl.errors import BadInputError, BkctlError, CorruptDataError
 from bkctl.formats.loss_record import LossRecord
 from bkctl.operations.files import FilePath

@@ -6,7 +6,7 @@ metadata. It proves that the ledger has no entries other than those of the archi
 Invariants:
 
 1. The marker is removed only from a ledger that is closed at the archived end. Until then, readers reject the
-   ledger (`client.unfinished_import`), even if a recovery has closed it.
+   ledger (`reject_unfinished_import`), even if a recovery has closed it.
 2. An import that fails deletes the incomplete ledger that it has created. That of a killed import is written
    again from its first entry, or is replaced by a ledger with a new id if it has been fenced.
 3. A ledger without the marker is never changed.

@@ -27,7 +27,6 @@ from bkctl.errors import (
     RefusedError,
     WriteError,
 )
-from bkctl.formats.id_state import IdState
 from bkctl.formats.ledger_identity import identity_of
 from bkctl.metadata.deletion_pause import are_deletions_paused
 from bkctl.server.bookie import Bookie
@@ -41,6 +40,7 @@ from bkctl.server.tasks import Spawn
 from bkctl.storage.directory_storage import LedgerDescriptor
 from bkctl.storage.pools import Cancel, run_in
 from bkctl.types import LedgerId, LedgerMetadata
+from bkctl.wire.events import IdState
 
 log = logging.getLogger(__name__)
 

@@ -8,7 +8,7 @@ from bkctl.autorecovery.gap_check.backlog import Backlog
 from bkctl.autorecovery.gap_check.check import GapCheck
 from bkctl.autorecovery.worker import fragment_replicator
 from bkctl.autorecovery.worker.ledger_replicator import LedgerReplicator
-from bkctl.client import unfinished_import
+from bkctl.client import reader
 from bkctl.client.reused_id import ReusedIds
 from bkctl.formats import journal, shard_witnesses
 from bkctl.inspection import restorable
@@ -341,7 +341,7 @@ MUTANTS = [
     Mutant(
         "O48",
         "the ledger of an unfinished import can be read",
-        lambda: patch.object(unfinished_import, "IMPORTING_KEY", "another key"),
+        lambda: patch.object(reader, "IMPORTING_KEY", "another key"),
         "imports",
         100,
     ),

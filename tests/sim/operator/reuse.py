@@ -13,8 +13,9 @@ from bkctl.client.bookkeeper import BookKeeper
 from bkctl.client.writer import LedgerWriter
 from bkctl.errors import BkctlError
 from bkctl.operations import BookKeeperAdmin
-from bkctl.operations.ledgers.create import NewLedger, attach_writer, open_reader
+from bkctl.operations.ledgers.create import NewLedger, attach_writer
 from bkctl.operations.ledgers.import_ import check_import
+from bkctl.operations.ledgers.reading import open_reader
 from bkctl.operations.metadata.undo import undo
 from bkctl.quorum.schedule import RoundRobinSchedule
 from bkctl.types import DigestType, EntryId, LedgerId, LedgerMetadata, Segment

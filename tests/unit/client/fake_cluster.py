@@ -20,13 +20,12 @@ from bkctl.errors import (
 from bkctl.formats.availability import Availability
 from bkctl.formats.entry import read_header
 from bkctl.formats.entry_batch import CONSECUTIVE, EntryBatch
-from bkctl.formats.id_state import IdState
 from bkctl.formats.request_v2 import ADD_PREFIX, RECOVERY_ADD, frames_in, pack_records
 from bkctl.metadata.drivers.memory import MemoryStore, MemoryTree
 from bkctl.metadata.store import MetadataStore
 from bkctl.quorum.pending import entries_in
 from bkctl.types import BookieId, EntryId, LedgerId
-from bkctl.wire.events import LongPollResponse
+from bkctl.wire.events import IdState, LongPollResponse
 
 
 class FakeBookie:

@@ -12,8 +12,8 @@ from bkctl.metadata.import_progress import ImportProgress
 from bkctl.operations import BookKeeperAdmin, Progress
 from bkctl.operations.ledgers import import_
 from bkctl.operations.ledgers.archive import ArchiveWriter
-from bkctl.operations.ledgers.create import open_reader
 from bkctl.operations.ledgers.discard import discard_if_empty, discard_ledger
+from bkctl.operations.ledgers.reading import open_reader
 from tests.unit.operations.sqlite_cluster import EMPTY, bookie, read_ledger, stored_ids
 
 PAYLOADS = {70: [b"a0", b"a1"], 71: [b"b0", b"b1", b"last payload"]}

@@ -153,7 +153,7 @@ async def _read(
     uri: str, wanted: LedgerRange, password: bytes | None, sink_of: SinkFactory, *, unconfirmed: bool
 ) -> None:
     from bkctl.client.bookkeeper import BookKeeper
-    from bkctl.operations.ledgers.create import open_reader
+    from bkctl.operations.ledgers.reading import open_reader
 
     async with await BookKeeper.connect(uri) as client:
         try:
@@ -269,7 +269,7 @@ async def _tail(
     uri: str, ledger_id: LedgerId, password: bytes | None, first: int | None, count: int, sink_of: SinkFactory
 ) -> None:
     from bkctl.client.bookkeeper import BookKeeper
-    from bkctl.operations.ledgers.create import open_reader
+    from bkctl.operations.ledgers.reading import open_reader
 
     async with await BookKeeper.connect(uri) as client:
         reader = await open_reader(client, ledger_id, password, follows=True)

@@ -36,7 +36,6 @@ from bkctl.cli.standard_input import STDIN
 from bkctl.cli.traits import Traits
 from bkctl.errors import BadInputError, BkctlError, LedgerFencedError
 from bkctl.formats.frame import FRAME_BYTES_MAX, RESPONSE_BYTES_MAX
-from bkctl.operations.ledgers.create import NewLedger, attach_writer, claim_ledger
 from bkctl.operations.ledgers.framing import Framing
 from bkctl.runtime.text import count_of, format_bytes
 from bkctl.types import LedgerId, LedgerMetadata, Versioned
@@ -46,6 +45,7 @@ if TYPE_CHECKING:
     from bkctl.client.writer import LedgerWriter
     from bkctl.metadata.ledgers import LedgerManager
     from bkctl.operations.ledgers.appender import EntryAppender
+    from bkctl.operations.ledgers.create import NewLedger
 
 _LINGER_MS = 5_000  # time to send replicas beyond the ack quorum before the process exits
 _LAC_INTERVAL_MS = 500  # if the input pauses, readers see the last entry after this time
@@ -184,7 +184,7 @@ _COLUMNS: list[Column] = [
 ]
 
 
-async def _check(uri: str, wanted: NewLedger, existing: LedgerId | None, keep_open: bool) -> None:
+async def _check(uri: str, wanted: "NewLedger", existing: LedgerId | None, keep_open: bool) -> None:
     """Raise the error with which `_write` would fail to get its ledger."""
     from bkctl.client.bookkeeper import BookKeeper
 
@@ -196,9 +196,11 @@ async def _check(uri: str, wanted: NewLedger, existing: LedgerId | None, keep_op
 
 
 async def _claim(
-    ledgers: "LedgerManager", ledger_id: LedgerId, wanted: NewLedger
+    ledgers: "LedgerManager", ledger_id: LedgerId, wanted: "NewLedger"
 ) -> Versioned[LedgerMetadata]:
     """Claim an existing ledger, and warn about options that differ from its fixed properties."""
+    from bkctl.operations.ledgers.create import claim_ledger
+
     claimed = await claim_ledger(
         ledgers, ledger_id, wanted.password, wanted.custom_metadata, dry_run=is_dry_run()
     )
@@ -216,7 +218,7 @@ async def _claim(
 
 async def _write(
     uri: str,
-    wanted: NewLedger,
+    wanted: "NewLedger",
     existing: LedgerId | None,
     source: EntrySource,
     keep_open: bool,
@@ -224,6 +226,7 @@ async def _write(
 ) -> Row:
     from bkctl.client.bookkeeper import BookKeeper
     from bkctl.operations.ledgers.appender import EntryAppender
+    from bkctl.operations.ledgers.create import attach_writer
     from bkctl.operations.ledgers.discard import discard_if_empty
     from bkctl.runtime.tasks import supervised
 

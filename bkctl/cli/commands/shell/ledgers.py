@@ -31,7 +31,6 @@ from bkctl.cli.shared.restore_backup import exit_if_blocked, note_under_replicat
 from bkctl.cli.traits import Traits
 from bkctl.formats.bookie_id import parse as parse_bookie_id
 from bkctl.operations.bookies.common import warn_if_unknown
-from bkctl.operations.ledgers.create import open_reader
 from bkctl.operations.ledgers.scan import all_metadata
 from bkctl.operations.progress import report_step
 from bkctl.types import BookieId, EntryId, LedgerId, LedgerMetadata
@@ -243,6 +242,8 @@ async def _read(
     uri: str, ledger_id: LedgerId, first: EntryId, last: int, print_range: _PrintRange, *, recover: bool
 ) -> None:
     """Read up to the last confirmed entry, even if `last` is higher."""
+    from bkctl.operations.ledgers.reading import open_reader
+
     async with client_to_change(uri) as client:
         if recover:
             await client.recover_ledger(ledger_id)

@@ -8,13 +8,13 @@ from unittest.mock import patch
 import pytest
 
 from bkctl.formats import request_v2 as v2
-from bkctl.formats.id_state import IdState
 from bkctl.formats.ledger_identity import identity_of
 from bkctl.formats.pb import wire_pb2 as pb
 from bkctl.metadata.deletion_pause import set_deletions_paused
 from bkctl.runtime.timestamps import now_ms
 from bkctl.server.denial_check import ABANDONED_S
 from bkctl.types import MetadataState
+from bkctl.wire.events import IdState
 from tests.support.embedded_bookie import KEY, Wire, fence, read
 from tests.support.sweeps import sweep
 from tests.unit.server.gc_world import ME, described, world
