@@ -15,9 +15,9 @@ import random
 import secrets
 from collections.abc import Awaitable, Callable, Collection, Mapping
 from contextlib import AbstractContextManager, nullcontext
-from functools import partial
+from functools import cached_property, partial
 from types import TracebackType
-from typing import Self, TypedDict, TypeVar, Unpack
+from typing import TYPE_CHECKING, Self, TypedDict, TypeVar, Unpack
 from weakref import WeakSet
 
 from bkctl.client.arguments import check_bytes, check_ledger_options, checked_ledger_id
@@ -27,7 +27,6 @@ from bkctl.client.options import ClientOptions
 from bkctl.client.reader import LedgerReader, reject_unfinished_import
 from bkctl.client.recovery import OnProgress, RecoveryReport, RecoveryRun
 from bkctl.client.repair.backfill import Backfill
-from bkctl.client.reused_id import ReusedIds
 from bkctl.client.settings import ClientSettings
 from bkctl.client.transport.handshake import credentials_of
 from bkctl.client.transport.pool import BookiePool
@@ -67,6 +66,9 @@ from bkctl.types import (
     Segment,
     Versioned,
 )
+
+if TYPE_CHECKING:
+    from bkctl.client.reused_id import ReusedIds
 
 _CREATOR_TOKENS = (1 << 63) - 2
 
@@ -128,7 +130,6 @@ class BookKeeper:
             "settings": settings,
         }
         self.copies = Backfill(pool, metadata.ledgers, self.chooser, settings)
-        self.reused_ids = ReusedIds(metadata, pool, self._choose_ensemble, settings.store_patience_ms)
         self.turn = AddBatcher(settings.lagging_bytes_max)
         self.rounds = SharedTimer(settings.add_timeout_ms / 1000 / CHECKS_PER_TIMEOUT)
         self._writers: WeakSet[LedgerWriter] = WeakSet()
@@ -330,6 +331,13 @@ class BookKeeper:
         )
         self._writers.add(writer)
         return writer
+
+    @cached_property
+    def reused_ids(self) -> "ReusedIds":
+        """Prepares the ledger ids that the caller chooses. Most clients never need it."""
+        from bkctl.client.reused_id import ReusedIds
+
+        return ReusedIds(self.metadata, self.pool, self._choose_ensemble, self.settings.store_patience_ms)
 
     async def _choose_ensemble(
         self,
