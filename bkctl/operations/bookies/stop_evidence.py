@@ -9,13 +9,14 @@ directory or is formatted.
 
 import asyncio
 from collections import defaultdict
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 
+from bkctl.client.read.batch_reads import read_batch
 from bkctl.client.transport.pool import BookiePool
 from bkctl.errors import BookKeeperError
 from bkctl.formats.availability import Availability
-from bkctl.formats.entry import read_header
+from bkctl.formats.entry import Digester, read_header
 from bkctl.formats.entry_set import EntrySet
 from bkctl.quorum.lac import NEGATIVE
 from bkctl.quorum.stop_safety import (
@@ -32,7 +33,7 @@ from bkctl.quorum.stop_safety import (
 )
 from bkctl.replicas.checker import ReplicaLister
 from bkctl.replicas.lost_entries import bookies_holding, entries_placed_on
-from bkctl.replicas.reader import NO_RESPONSE
+from bkctl.replicas.reader import BATCH_BYTES, NO_RESPONSE
 from bkctl.replicas.sampling import ReplicaSampler
 from bkctl.runtime.batches import batched
 from bkctl.runtime.connection_errors import strip_bookie_prefix
@@ -41,7 +42,7 @@ from bkctl.types import INVALID_ENTRY_ID, BookieId, EntryId, LedgerId, LedgerMet
 _IN_FLIGHT_S = 1.0  # for the newest adds to reach the rest of their write sets
 _REQUESTS_PER_BOOKIE = 16
 _READERS_PER_BOOKIE = 4
-_ENTRIES_PER_BATCH = 50_000  # bounds the memory for their ids
+_ENTRIES_PER_BATCH = 2_000
 
 
 class StopEvidence:
@@ -174,11 +175,25 @@ class StopEvidence:
                 return intact
             try:
                 for batch in batched(wanted, _ENTRIES_PER_BATCH):
-                    found = await self._reader.intact(ledger_id, metadata, bookie_id, batch)
+                    found = await self._read_batch(ledger_id, metadata, bookie_id, batch)
                     intact |= EntrySet.of_ids(wanted.step, found)
             except BookKeeperError as error:
                 self._note_failure(bookie_id, error)
         return intact
+
+    async def _read_batch(
+        self, ledger_id: LedgerId, metadata: LedgerMetadata, bookie_id: BookieId, entry_ids: Sequence[int]
+    ) -> list[int]:
+        """Return the intact entries. Those that batch reads do not provide are read one by one."""
+        channel, digester = self.pool.channel(bookie_id), Digester.of(metadata)
+        intact: list[int] = []
+        while entry_ids and (bodies := await read_batch(channel, ledger_id, entry_ids, BATCH_BYTES)):
+            received = entry_ids[: len(bodies)]
+            if digester.verify_batch(ledger_id, received, bodies).invalid:
+                break
+            intact += received
+            entry_ids = entry_ids[len(bodies) :]
+        return [*intact, *await self._reader.intact(ledger_id, metadata, bookie_id, entry_ids)]
 
     def _note_failure(self, bookie_id: BookieId, error: BookKeeperError) -> None:
         if isinstance(error, NO_RESPONSE):
