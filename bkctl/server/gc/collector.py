@@ -176,7 +176,9 @@ class GarbageCollector:
         expects_deletions |= bool(self._departures.deleted)
         expects_deletions &= not self._shared.garbage.is_paused
         rates = (
-            planner.add_rate_max(self.policy, state.disk, is_freeing=worker.is_freeing)
+            planner.add_rate_max(
+                self.policy, state.disk, is_freeing=worker.is_freeing or self._grace.is_relieving
+            )
             for worker in self._online_workers
             if (state := worker.state) and state.disk.pressure and (expects_deletions or worker.is_freeing)
         )

@@ -64,6 +64,11 @@ class GraceKeeper:
         is_running = self._deletions.is_running or self._hand_offs.is_running
         return is_running and not self._shared.garbage.is_paused
 
+    @property
+    def is_relieving(self) -> bool:
+        """Whether ledgers are being chosen or deleted for a disk that needs their space."""
+        return self._reliefs.is_running
+
     def note_search(self) -> None:
         """Follow a search, which may have started periods."""
         self._relieve_at_s = now_s()
@@ -129,8 +134,9 @@ class GraceKeeper:
 
     async def _relieve_disks(self) -> None:
         began_s, before = now_s(), self._shared.counters.deleted_ledgers
+        due_s = self._relieve_at_s
         await asyncio.gather(*(self._relieve(disk, workers) for disk, workers in self._short_disks()))
-        if self._shared.counters.deleted_ledgers == before:
+        if self._shared.counters.deleted_ledgers == before and self._relieve_at_s == due_s:  # no search since
             idle_s = _clamp(_RELIEF_IDLE_FACTOR * (now_s() - began_s), _RELIEF_INTERVAL_S)
             self._relieve_at_s = now_s() + (_PAUSE_POLL_S if self._shared.garbage.is_paused else idle_s)
 

@@ -138,9 +138,18 @@ class Sweeper:
             if self._cleared_count == before:
                 return
 
-    async def run_once(self) -> None:
-        """Sweep without starting a clearance."""
+    async def run_for_shortage(self) -> None:
+        """Sweep without a clearance, and use the reserve files if the disk is too full for that."""
+        shared = self._shared
+
+        async def flush() -> None:
+            await shared.checkpointer.checkpoint(shared.bookie.resume_writers)
+
+        shared.attempts.has_garbage = True
         await self._sweeps.run()
+        # No sweep succeeds while a failed flush has left the index incomplete.
+        if self.failure and not await shared.attempts.run(self._subject, "sweep", flush):
+            await self._sweeps.run()
 
     async def _attempt(self, step: str, work: Callable[[], Awaitable[None]]) -> None:
         self.failure = await self._shared.attempts.run(self._subject, step, work)

@@ -272,8 +272,7 @@ class DirectoryWorker:
 
         `for_index` is for a separate index disk, on which every deletion frees space, and no compaction does.
         """
-        self._shared.attempts.has_garbage = True  # on a full disk, the sweep may need the reserve files
-        await self.sweeper.run_once()
+        await self.sweeper.run_for_shortage()
         collector, storage, survey = self.collector, self.collector.storage, self.sweeper.survey
         if survey is None:
             raise CompactionStoppedError

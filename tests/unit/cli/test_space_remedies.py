@@ -305,12 +305,15 @@ CASES = [
         obstacle=ObstacleKind.PAUSED,
         frees=True,
     ),
-    Case(
-        "GC_BLOCKED",
-        garbage_at(FULL, command="gc pause --deletions"),
-        ("bkctl gc resume --deletions",),
-        obstacle=ObstacleKind.PAUSED_DELETIONS,
-        frees=True,
+    *(
+        Case(
+            code,
+            garbage_at(FULL, command="gc pause --deletions"),
+            ("bkctl gc resume --deletions",),
+            obstacle=ObstacleKind.PAUSED_DELETIONS,
+            frees=True,
+        )
+        for code in ("GC_BLOCKED", "DELETIONS_PAUSED")
     ),
     Case(
         "GC_FAILED",
@@ -431,6 +434,8 @@ def test_the_printed_remedy_ends_the_problem(bkctl: Bkctl, uri: str, tmp_path: P
         runs = b.status.counters.runs
         b.bookie.skip_time(LONGEST_WAIT_S + 1)
         eventually(lambda: b.status.counters.runs > runs and b.disk.examined, "a collection")
+        if b.status.grace_ledgers:
+            b.bookie.skip_time(b.status.grace_s)
 
         if case.frees:
             eventually(lambda: is_freed(b), "the space")
