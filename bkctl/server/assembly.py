@@ -153,7 +153,7 @@ def new_collector(
     return GarbageCollector(
         settings,
         bookie,
-        GarbageLedgerFinder(deletions, bookie.storage, rate, peers, bookie.departures),
+        GarbageLedgerFinder(deletions, bookie.storage, rate, peers, bookie.removals),
         checkpointer,
         context.environment.fs,
         open_metadata=context.environment.open_log_metadata,

@@ -42,7 +42,7 @@ from bkctl.formats.request_v2 import HIGH_PRIORITY, RECOVERY_ADD
 from bkctl.formats.result_code import ResultCode, code_of_error
 from bkctl.server.backpressure import Backpressure, Pausable
 from bkctl.server.fence_check import ACCEPT_ALL, FenceCheck
-from bkctl.server.gc.departures import Departures
+from bkctl.server.gc.removals import Removals
 from bkctl.server.lac_waiters import LacWaiters
 from bkctl.server.life_cycle.table import Request
 from bkctl.server.life_cycle.tracker import LifeCycles, RemovalHistory
@@ -140,8 +140,8 @@ class Bookie:
             when_capacity_available=self.when_capacity_available,
             on_released=self.backpressure.resume_if_drained,
         )
-        self.departures = Departures()
-        self.life_cycles = LifeCycles(storage, history, self.departures, self._now_ns)
+        self.removals = Removals()
+        self.life_cycles = LifeCycles(storage, history, self.removals, self._now_ns)
         self._redundant_adds = RedundantAdds(overwrite_lookup, self.life_cycles)
         self.lac_waiters = LacWaiters()
         self.received_adds = 0  # by `process_adds`
@@ -258,7 +258,7 @@ class Bookie:
     ) -> None:
         """Record that the store has a ledger with this identity, and that `peer` writes it."""
         ledger_id, directory = descriptor.ledger_id, descriptor.directory
-        self.departures.cancel(ledger_id)
+        self.removals.cancel(ledger_id)
         if descriptor.writer is None and first_entry_id is not None:
             former = self.life_cycles.former_writer(ledger_id, identity)
             if former is not None and not former.closed:

@@ -109,7 +109,7 @@ class GarbageCollector:
         self._replaced: list[DirectoryWorker] = []
         self._searches = Job(spawn, self._delete_missing)
         self._moved_searches = Job(spawn, self._search_moved)
-        self._departures = bookie.departures
+        self._removals = bookie.removals
         self._grace = GraceKeeper(self._shared, self._workers, self._delete_expired, self._hand_off_expired)
         self._ends_grace = False  # in the next search, which an operator has requested
         self._ends_moved_grace = False  # likewise
@@ -173,7 +173,7 @@ class GarbageCollector:
         expects_deletions = not self.policy.is_interval_fixed and (
             has_recent_deletions or self._searches.is_running or not self._has_searched
         )
-        expects_deletions |= bool(self._departures.deleted)
+        expects_deletions |= bool(self._removals.deleted)
         expects_deletions &= not self._shared.garbage.is_paused
         rates = (
             planner.add_rate_max(
@@ -212,8 +212,8 @@ class GarbageCollector:
     async def _continue_schedule(self, worker: DirectoryWorker) -> None:
         await worker.resume_grace_periods()
         await worker.continue_schedule()
-        self._repeats_moved_search = bool(self._departures.moved) and self.policy.moved_interval_s > 0
-        if self._departures.deleted or self._repeats_moved_search:  # no period ends without a search
+        self._repeats_moved_search = bool(self._removals.moved) and self.policy.moved_interval_s > 0
+        if self._removals.deleted or self._repeats_moved_search:  # no period ends without a search
             self._retry_at_s = now_s()
         self._changed.set()
 
@@ -291,7 +291,7 @@ class GarbageCollector:
         has_deleted = await self._attempt_deletion(
             partial(shared.ledgers.delete_missing, ends_grace=ends_grace)
         )
-        self._has_deletions = has_deleted or bool(self._departures.deleted)
+        self._has_deletions = has_deleted or bool(self._removals.deleted)
         self._has_searched, self._search_took_s = True, now_s() - began_s
         for schedule in self._schedules:
             schedule.collection_s = now_s()
@@ -433,7 +433,7 @@ class GarbageCollector:
             skipped=self._skipped,
             kept_logs=tuple(filter(None, (worker.collector.unindexed.warning for worker in workers))),
             retained_ledgers=sum(len(each.retained) for each in self._storage.directories),
-            grace_ledgers=len(self._departures.deleted),
+            grace_ledgers=len(self._removals.deleted),
             grace_s=self.policy.grace_s,
             is_requested=self._request.locked(),
             next_run_s=self._next_collection_s(),
@@ -470,7 +470,7 @@ class GarbageCollector:
                 moved_obstacle=shared.garbage.moved_obstacle,
                 has_deletions=self._has_deletions,
                 has_paused_deletions=shared.garbage.is_paused
-                and bool(self._departures.deleted or self._departures.moved),
+                and bool(self._removals.deleted or self._removals.moved),
                 added_bytes_per_s=shared.load.added_bytes_per_s / len(self._workers),
                 entry_bytes=worker.entry_bytes,
                 next_collection_s=self._next_collection_s(),

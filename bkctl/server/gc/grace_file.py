@@ -11,7 +11,7 @@ import numpy as np
 
 from bkctl.errors import CorruptDataError
 from bkctl.formats import grace_periods as fmt
-from bkctl.server.gc.departures import RECORD, Records
+from bkctl.server.gc.removals import RECORD, Records
 from bkctl.storage.fs import Fs, read_file, write_file
 
 

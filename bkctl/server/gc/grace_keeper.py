@@ -50,8 +50,8 @@ class GraceKeeper:
     ) -> None:
         self._shared = shared
         self._workers = workers
-        self._deleted = shared.bookie.departures.deleted
-        self._moved = shared.bookie.departures.moved
+        self._deleted = shared.bookie.removals.deleted
+        self._moved = shared.bookie.removals.moved
         self._deletions = Job(shared.spawn, partial(self._run_and_wake, delete_expired))
         self._hand_offs = Job(shared.spawn, partial(self._run_and_wake, hand_off_expired))
         self._reliefs = Job(shared.spawn, self._relieve_disks)

@@ -13,9 +13,9 @@ from numpy.typing import NDArray
 from bkctl.errors import BkctlError
 from bkctl.runtime.text import count_of
 from bkctl.server.bookie import Bookie
-from bkctl.server.gc.departures import Departure
 from bkctl.server.gc.ledgers import GarbageLedgerFinder
 from bkctl.server.gc.policy import GcPolicy
+from bkctl.server.gc.removals import Removal
 from bkctl.server.gc.schedule import now_s
 from bkctl.server.gc.status import GcCounters
 from bkctl.storage.checkpoint import Checkpointer
@@ -66,7 +66,7 @@ class LedgerDeletion:
         self._on_deleted = on_deleted
         self._durable_count = 0
         self._policy = policy
-        self._departures = bookie.departures
+        self._removals = bookie.removals
         self._deleting = asyncio.Lock()
         self._handing_off = asyncio.Lock()
         self._is_listing_valid = False  # there was a search, and nothing has failed since
@@ -77,12 +77,12 @@ class LedgerDeletion:
         """When `delete_expired` has work, or infinity. After a failure, only the next search retries."""
         if not self._is_listing_valid:
             return math.inf
-        return self._departures.deleted.next_end_s(self._policy.grace_s)
+        return self._removals.deleted.next_end_s(self._policy.grace_s)
 
     @property
     def next_hand_off_s(self) -> float:
         """When `hand_off_expired` has work, or infinity."""
-        return self._departures.moved.next_end_s(self._policy.moved_grace_s, self._unverified)
+        return self._removals.moved.next_end_s(self._policy.moved_grace_s, self._unverified)
 
     async def delete_missing(self, *, ends_grace: bool) -> None:
         """Search for the ledgers that the metadata store does not have."""
@@ -136,7 +136,7 @@ class LedgerDeletion:
         local, count = await self._local_ledgers(), 0
         missing = await self._garbage.find_missing(local)
         is_stored = np.isin(missing, local, assume_unique=True)
-        new = self._departures.deleted.keep_only(missing[is_stored])
+        new = self._removals.deleted.keep_only(missing[is_stored])
         if await self._garbage.read_pause():
             await self._garbage.update_periods(new)
         elif ends_grace:
@@ -155,12 +155,12 @@ class LedgerDeletion:
         if await self._garbage.read_pause():
             return 0
         local = await self._local_ledgers()
-        self._departures.deleted.keep_only(local)
+        self._removals.deleted.keep_only(local)
         return await self._delete_confirmed(await self._find_expired(), local, self._policy.grace_s)
 
     async def _find_expired(self) -> NDArray[np.int64]:
         """Return the ledgers whose period has ended, and that have not been restored since it began."""
-        expired = partial(self._departures.deleted.expired, self._policy.grace_s, now_s())
+        expired = partial(self._removals.deleted.expired, self._policy.grace_s, now_s())
         await self._garbage.update_periods(candidates := expired())
         return np.intersect1d(candidates, expired(), assume_unique=True)
 
@@ -171,18 +171,18 @@ class LedgerDeletion:
         async with aclosing(self._garbage.deleted(ledger_ids, local, grace_s)) as groups:
             async for group in groups:
                 for ledger_id in group:
-                    if self._bookie.life_cycles.may_collect(ledger_id, Departure.DELETION_PENDING):
+                    if self._bookie.life_cycles.may_collect(ledger_id, Removal.DELETION_PENDING):
                         self._on_deleted(ledger_id)
                         await self._delete(ledger_id)
                         count += 1
                     else:  # it is in use, and the next search starts a new period
-                        self._departures.deleted.cancel(ledger_id)
+                        self._removals.deleted.cancel(ledger_id)
         return count
 
     async def _delete_moved(self, ends_grace: bool) -> int:
         lengths = await self.find_moved(starts_periods=True)
         found = np.fromiter(lengths, np.int64)
-        self._departures.moved.keep_only(found)
+        self._removals.moved.keep_only(found)
         self._unverified = found
         if await self._garbage.read_pause():
             return 0
@@ -190,7 +190,7 @@ class LedgerDeletion:
 
     async def _hand_off_expired(self) -> int:
         grace_s = self._policy.moved_grace_s
-        due = np.intersect1d(self._departures.moved.expired(grace_s, now_s()), self._unverified)
+        due = np.intersect1d(self._removals.moved.expired(grace_s, now_s()), self._unverified)
         try:
             if not due.size or await self._garbage.read_pause():
                 return 0
@@ -202,7 +202,7 @@ class LedgerDeletion:
     async def _hand_off(self, lengths: dict[LedgerId, int], grace_s: float | None) -> int:
         """Clear no ledger for `storage.gc.unindexed`, because only the indexed entries are verified."""
         if grace_s is not None:
-            expired = self._departures.moved.expired(grace_s, now_s()).tolist()
+            expired = self._removals.moved.expired(grace_s, now_s()).tolist()
             lengths = {ledger_id: lengths[ledger_id] for ledger_id in expired if ledger_id in lengths}
         unverified, count = self._unverified, 0
         self._unverified = np.setdiff1d(unverified, np.fromiter(lengths, np.int64), assume_unique=True)
@@ -210,7 +210,7 @@ class LedgerDeletion:
         try:
             async with aclosing(self._garbage.over_replicated(lengths, grace_s)) as ledger_ids:
                 async for ledger_id in ledger_ids:
-                    if self._bookie.life_cycles.may_collect(ledger_id, Departure.HAND_OFF_PENDING):
+                    if self._bookie.life_cycles.may_collect(ledger_id, Removal.HAND_OFF_PENDING):
                         await self._delete(ledger_id)
                         count += 1
         finally:
@@ -226,7 +226,7 @@ class LedgerDeletion:
     async def _delete(self, ledger_id: int) -> None:
         is_cached = ledger_id in self._bookie.storage.directory_for(ledger_id).active.last_entry
         self._bookie.delete_ledger(ledger_id)
-        self._departures.cancel(ledger_id)
+        self._removals.cancel(ledger_id)
         self._counters.deleted_ledgers += 1
         if self._counters.deleted_ledgers % _DELETIONS_MAX == 0:
             await self._checkpoint()

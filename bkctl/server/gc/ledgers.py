@@ -10,7 +10,7 @@ In case of doubt, nothing is garbage. Invariants:
    exist, the listing was incomplete, and the pass is aborted.
 4. A ledger that has moved to other bookies is garbage only if they have its entries (see `replica_check`),
    and neither its metadata nor its replication lock changed during that verification.
-5. Before the final metadata check, a ledger becomes pending in `Departures`. A later request for its entry
+5. Before the final metadata check, a ledger becomes pending in `Removals`. A later request for its entry
    list ends that stage, and the ledger is kept. A client that restores metadata and then queries the bookies
    therefore never receives a list of entries that are deleted a moment later. There are two pending stages,
    because the searches for both kinds of garbage run concurrently.
@@ -47,7 +47,7 @@ from bkctl.metadata.flat_store import create_missing_parents
 from bkctl.metadata.recreation import recreation_counts
 from bkctl.runtime.rate_limiter import RateLimiter
 from bkctl.server.gc.clearance import ClearanceCheck
-from bkctl.server.gc.departures import Departure, Departures
+from bkctl.server.gc.removals import Removal, Removals
 from bkctl.server.gc.replica_check import ListingPeers, ReplicaCheck, held_entries
 from bkctl.server.gc.schedule import now_s
 from bkctl.server.rollback.deletions import Deletions
@@ -123,7 +123,7 @@ class GarbageLedgerFinder:
         storage: LedgerStorage,
         rate: GcRateLimits,
         peers: ListingPeers | None,
-        departures: Departures,
+        removals: Removals,
     ) -> None:
         """Without `peers`, over-replicated ledgers are never reported."""
         self._deletions = deletions
@@ -132,7 +132,7 @@ class GarbageLedgerFinder:
         self._bookie_id = self._guard.bookie_id
         self._storage = storage
         self._peers = peers
-        self._departures = departures
+        self._removals = removals
         self.moved_obstacle = ""
         self.is_paused = False
         self._rate = rate
@@ -179,8 +179,8 @@ class GarbageLedgerFinder:
                         absent.append(ledger_id)
                         fingerprints.append(found[ledger_id])
                     else:
-                        self._departures.deleted.cancel(ledger_id)
-        self._departures.deleted.begin(absent, fingerprints, now_s())
+                        self._removals.deleted.cancel(ledger_id)
+        self._removals.deleted.begin(absent, fingerprints, now_s())
 
     async def deleted(
         self, garbage: NDArray[np.int64], local: NDArray[np.int64], grace_s: float | None
@@ -195,12 +195,12 @@ class GarbageLedgerFinder:
         await self._deletions.record_deleted(garbage, local)
         try:
             for group in self._groups(garbage):
-                self._departures.set_pending(Departure.DELETION_PENDING, group)
+                self._removals.set_pending(Removal.DELETION_PENDING, group)
                 if await self.read_pause():
                     return
                 yield await self._confirm_deleted(group, grace_s)
         finally:
-            self._departures.set_pending(Departure.DELETION_PENDING, ())
+            self._removals.set_pending(Removal.DELETION_PENDING, ())
         await self._deletions.forget_handed_off(garbage)
 
     async def _confirm_deleted(self, group: list[LedgerId], grace_s: float | None) -> list[LedgerId]:
@@ -208,7 +208,7 @@ class GarbageLedgerFinder:
             if exists:
                 raise CorruptDataError(f"ledger {ledger_id} is in the metadata store, which did not list it")
         if grace_s is not None:
-            found, periods = await self._deletion_fingerprints(group), self._departures.deleted
+            found, periods = await self._deletion_fingerprints(group), self._removals.deleted
             group = [each for each in group if periods.has_expired(each, found[each], grace_s, now_s())]
         await self._guard.verify()
         return group
@@ -280,12 +280,12 @@ class GarbageLedgerFinder:
             found = await asyncio.gather(*map(self._elsewhere, group))
             for ledger_id, each in zip(group, found, strict=True):
                 if each is None:
-                    self._departures.moved.cancel(ledger_id)
+                    self._removals.moved.cancel(ledger_id)
                 else:
                     lengths[ledger_id] = each.value.length
                     fingerprints.append(self._fingerprint(ledger_id, each.version))
         if starts_periods:
-            self._departures.moved.begin([*lengths], fingerprints, now_s())
+            self._removals.moved.begin([*lengths], fingerprints, now_s())
         return lengths
 
     async def over_replicated(
@@ -322,7 +322,7 @@ class GarbageLedgerFinder:
         grace_s: float | None,
     ) -> AsyncGenerator[LedgerId, None]:
         """Lock, verify and record `ledger_ids`, and yield those that may be deleted."""
-        self._departures.set_pending(Departure.HAND_OFF_PENDING, ledger_ids)
+        self._removals.set_pending(Removal.HAND_OFF_PENDING, ledger_ids)
         verified: dict[LedgerId, Versioned[LedgerMetadata]] = {}
         async with AsyncExitStack() as locks:
             for ledger_id in ledger_ids:
@@ -345,7 +345,7 @@ class GarbageLedgerFinder:
 
     def _has_move_expired(self, ledger_id: LedgerId, version: int, grace_s: float | None) -> bool:
         fingerprint = self._fingerprint(ledger_id, version)
-        return grace_s is None or self._departures.moved.has_expired(ledger_id, fingerprint, grace_s, now_s())
+        return grace_s is None or self._removals.moved.has_expired(ledger_id, fingerprint, grace_s, now_s())
 
     async def _cut_off_entries(self, ledger_id: LedgerId, metadata: LedgerMetadata) -> str:
         """Return why entries after the ledger's end must be kept, or "".

@@ -20,12 +20,12 @@ from bkctl.errors import BkctlError
 from bkctl.runtime.text import count_of, format_bytes
 from bkctl.server.gc import planner, shortage, space
 from bkctl.server.gc.clearance import ClearedLedgers
-from bkctl.server.gc.departures import LedgerIds
 from bkctl.server.gc.grace_file import GraceFile
 from bkctl.server.gc.job import Job
 from bkctl.server.gc.planner import DirectoryState, Goal
 from bkctl.server.gc.policy import CompactionType
 from bkctl.server.gc.pressure import Disk
+from bkctl.server.gc.removals import LedgerIds
 from bkctl.server.gc.schedule import Schedule, load_times, now_s, store_times
 from bkctl.server.gc.status import GcPhase
 from bkctl.server.gc.survey import Reserves, logs_with
@@ -247,19 +247,19 @@ class DirectoryWorker:
 
     async def resume_grace_periods(self) -> None:
         """Continue the periods that an earlier start has stored."""
-        departures = self._shared.bookie.departures
+        removals = self._shared.bookie.removals
         with suppress(CompactionStoppedError):
             deleted, moved = await self.thread.call(self._grace_file.load)
-            departures.deleted.resume(deleted, now_s())
-            departures.moved.resume(moved, now_s())
+            removals.deleted.resume(deleted, now_s())
+            removals.moved.resume(moved, now_s())
 
     def store_grace_periods(self) -> None:
         """Store the periods in the background, because the disk may hang."""
         self._grace_stores.start()
 
     async def _store_grace_periods(self) -> None:
-        departures = self._shared.bookie.departures
-        both = departures.deleted.records(now_s()), departures.moved.records(now_s())
+        removals = self._shared.bookie.removals
+        both = removals.deleted.records(now_s()), removals.moved.records(now_s())
 
         def store() -> None:
             self._grace_file.store(*(records[self._is_own(records["ledger_id"])] for records in both))

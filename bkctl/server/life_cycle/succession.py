@@ -30,7 +30,7 @@ from bkctl.errors import (
 from bkctl.formats.ledger_identity import identity_of
 from bkctl.metadata.deletion_pause import are_deletions_paused
 from bkctl.server.bookie import Bookie
-from bkctl.server.gc.departures import Departure
+from bkctl.server.gc.removals import Removal
 from bkctl.server.life_cycle.ownership import Owner, find_owner, may_have_entries_of
 from bkctl.server.life_cycle.table import Outcome, Request, Stage, decide
 from bkctl.server.metadata_lookup import Found
@@ -182,14 +182,14 @@ class Successions:
             await self._deletions.record_deleted(np.array(obsolete, np.int64), local)
         else:
             await self._guard.advance()  # this also retains the ledgers that a short rollback has lost
-        bookie.departures.set_pending(Departure.REUSE_PENDING, obsolete)
+        bookie.removals.set_pending(Removal.REUSE_PENDING, obsolete)
         try:
             found = await self._read(ledger_ids)
             obsolete = self._find_obsolete({each: found[each] for each in obsolete}, causes)
             for ledger_id in obsolete:
                 self._delete(ledger_id)
         finally:
-            bookie.departures.set_pending(Departure.REUSE_PENDING, ())
+            bookie.removals.set_pending(Removal.REUSE_PENDING, ())
         for ledger_id, metadata in found.items():
             if (ledger := storage.ledger(ledger_id)) is not None and isinstance(metadata, LedgerMetadata):
                 self._keep_as_leftovers(ledger, metadata)
@@ -224,10 +224,10 @@ class Successions:
 
     def _delete(self, ledger_id: LedgerId) -> None:
         bookie = self._bookie
-        if bookie.life_cycles.may_collect(ledger_id, Departure.REUSE_PENDING):
+        if bookie.life_cycles.may_collect(ledger_id, Removal.REUSE_PENDING):
             log.info("deleted the earlier ledger %d, because its id is being reused", ledger_id)
             bookie.delete_ledger(ledger_id)
-            bookie.departures.cancel(ledger_id)
+            bookie.removals.cancel(ledger_id)
 
     def _keep_as_leftovers(self, ledger: LedgerDescriptor, metadata: LedgerMetadata) -> None:
         if self._owner(ledger, metadata) is Owner.CURRENT or self._guard.provably_predates_a_restore(
@@ -239,7 +239,7 @@ class Successions:
             ledger.ledger_id,
         )
         ledger.directory.set_identity(ledger, identity_of(metadata))
-        self._bookie.departures.cancel(ledger.ledger_id)
+        self._bookie.removals.cancel(ledger.ledger_id)
 
     async def _checkpoint(self, ledger_ids: list[LedgerId]) -> None:
         """Move the log marks past all records of these ledgers, including those that are not synced yet."""

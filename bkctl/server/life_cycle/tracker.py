@@ -9,7 +9,7 @@ from weakref import ref
 
 from bkctl.errors import BookKeeperError, DataUnknownError, LedgerFencedError, NoSuchLedgerError, WriteError
 from bkctl.formats.ledger_identity import is_same
-from bkctl.server.gc.departures import Departure, Departures
+from bkctl.server.gc.removals import Removal, Removals
 from bkctl.server.life_cycle.table import Outcome, Request, Stage, decide
 from bkctl.storage.directory_storage import LedgerDescriptor
 from bkctl.storage.ledger_storage import LedgerStorage
@@ -32,7 +32,7 @@ class RemovalHistory(Protocol):
     def deleted(self, ledger_id: int) -> bool: ...
 
 
-class _Removal(NamedTuple):
+class _RemovedLedger(NamedTuple):
     """What identifies the clients of a removed ledger, which may still be running."""
 
     time_ns: int
@@ -49,14 +49,14 @@ class LifeCycles:
         self,
         storage: LedgerStorage,
         history: RemovalHistory,
-        departures: Departures,
+        removals: Removals,
         now_ns: Callable[[], int],
     ) -> None:
         self._storage = storage
         self._history = history
-        self._departures = departures
+        self._removals = removals
         self._now_ns = now_ns
-        self._removals: OrderedDict[int, _Removal] = OrderedDict()  # oldest first
+        self._removed: OrderedDict[int, _RemovedLedger] = OrderedDict()  # oldest first
 
     def stages(self, ledger_id: int, entry_id: int = -1) -> list[Stage]:
         """Return all stages that apply to the ledger, and to this entry of it."""
@@ -69,10 +69,10 @@ class LifeCycles:
                 stages.append(Stage.FENCED)
             if entry_id in descriptor.leftovers:
                 stages.append(Stage.LEFTOVER)
-            if self._departures.is_pending(ledger_id):
+            if self._removals.is_pending(ledger_id):
                 stages.append(Stage.LEAVING)
         else:
-            was_removed = ledger_id in self._removals or self._history.deleted(ledger_id)
+            was_removed = ledger_id in self._removed or self._history.deleted(ledger_id)
             stages.append(Stage.REMOVED if was_removed else Stage.UNUSED)
             if ledger_id in directory.retained:
                 stages.append(Stage.RETAINED)
@@ -96,19 +96,19 @@ class LifeCycles:
         if error := self.error(request, ledger_id):
             raise copy(error)  # a copy avoids a reference cycle through this frame
 
-    def may_collect(self, ledger_id: int, check: Departure) -> bool:
+    def may_collect(self, ledger_id: int, check: Removal) -> bool:
         """Return whether the ledger may be deleted now that this kind of final check has passed."""
         is_allowed = self.outcome(Request.COLLECT, ledger_id) is Outcome.ALLOW
-        return is_allowed and self._departures.stage_of(ledger_id) is check
+        return is_allowed and self._removals.stage_of(ledger_id) is check
 
     def note_removal(self, ledger: LedgerDescriptor) -> None:
         """Remember the clients of a ledger that is being deleted."""
-        self._removals.pop(ledger.ledger_id, None)
-        self._removals[ledger.ledger_id] = _Removal(
+        self._removed.pop(ledger.ledger_id, None)
+        self._removed[ledger.ledger_id] = _RemovedLedger(
             self._now_ns(), ledger.master_key, ledger.fenced, ledger.identity, ledger.writer
         )
-        if len(self._removals) > REMOVALS_KEPT_MAX:
-            self._removals.popitem(last=False)
+        if len(self._removed) > REMOVALS_KEPT_MAX:
+            self._removed.popitem(last=False)
 
     def was_just_removed(self, ledger_id: int, master_key: bytes) -> bool:
         """Return whether a fenced ledger with this key was deleted in the last minute.
@@ -117,7 +117,7 @@ class LifeCycles:
         tombstone alone does not justify that response to a client that has not verified the bookie's
         identity, because the client may mean another cluster's ledger; see `denial_check`.
         """
-        removal = self._removals.get(ledger_id)
+        removal = self._removed.get(ledger_id)
         if removal is None or not removal.was_fenced:
             return False
         is_recent = self._now_ns() - removal.time_ns < _RECENT_NS
@@ -125,7 +125,7 @@ class LifeCycles:
 
     def former_writer(self, ledger_id: int, identity: bytes) -> Any | None:
         """Return the connection that wrote a removed ledger with this id and another identity, if any."""
-        removal = self._removals.get(ledger_id)
+        removal = self._removed.get(ledger_id)
         if removal is None or removal.writer is None or is_same(removal.identity, identity) is not False:
             return None
         return removal.writer()

@@ -503,7 +503,7 @@ class ReadProcessor:
         """
         descriptor = self._bookie.ledger(ledger_id)
         check_not_limbo(descriptor)
-        self._bookie.departures.postpone(ledger_id)
+        self._bookie.removals.postpone(ledger_id)
         load = partial(_load_availability, descriptor)
         try:
             found = await self.of(descriptor.directory).run_long(self._current_peer(), load)

@@ -325,7 +325,7 @@ class Simulation:
 
         async def collect(server: BookieServer) -> None:
             await server.collector.collect()
-            periods = server.bookie.departures.deleted
+            periods = server.bookie.removals.deleted
             periods.end(periods.oldest_first())
             await server.collector.collect()
 

@@ -24,7 +24,7 @@ from bkctl.quorum.failed_bookies import FailedBookies
 from bkctl.replicas.checker import LedgerChecker
 from bkctl.server.gc import ledgers as gc_ledgers
 from bkctl.server.gc import shortage
-from bkctl.server.gc.departures import GracePeriods
+from bkctl.server.gc.removals import GracePeriods
 from bkctl.server.gc.replica_check import ReplicaCheck
 from bkctl.server.known_fences import KnownFences
 from bkctl.server.life_cycle import succession

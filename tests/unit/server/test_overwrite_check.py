@@ -15,7 +15,7 @@ from bkctl.errors import MetadataUnreachableError
 from bkctl.formats import request_v2 as v2
 from bkctl.formats.result_code import ResultCode
 from bkctl.metadata.drivers.memory import MemoryStore
-from bkctl.server.gc.departures import Departure
+from bkctl.server.gc.removals import Removal
 from bkctl.server.overwrite_lookup import OverwriteLookup
 from bkctl.storage.entry_log import EntryLogReader
 from bkctl.storage.index import LocationsIndex
@@ -392,7 +392,7 @@ async def test_without_space_a_replica_that_may_not_last_does_not_stand_for_a_re
             w.server.mode.policy.set_reason("checkpoints", "checkpoints fail")
             w.server.mode.apply()
         else:
-            w.server.bookie.departures.set_pending(Departure[doubt], [7])
+            w.server.bookie.removals.set_pending(Removal[doubt], [7])
         assert await add_all(w.wire, entries("old0"), flags=RECOVERY) == [READ_ONLY]
 
 

@@ -11,8 +11,8 @@ from bkctl.errors import CorruptDataError
 from bkctl.formats import grace_periods as fmt
 from bkctl.formats.grace_periods import GRACE_PERIOD_S
 from bkctl.server.gc import shortage
-from bkctl.server.gc.departures import RECORD, GracePeriods
 from bkctl.server.gc.pressure import Disk
+from bkctl.server.gc.removals import RECORD, GracePeriods
 from bkctl.storage.gc.log_usage import LogUsage
 
 MIB, GIB = 1 << 20, 1 << 30

@@ -75,7 +75,7 @@ async def test_a_restored_ledger_is_neither_deleted_nor_recorded_as_deleted(tmp_
         await restore(w, kind, ledger_id)
         await asyncio.sleep(10)
         assert (w.held(), w.server.collector.status().error) == ({ledger_id}, None)
-        assert w.server.bookie.departures.stage_of(ledger_id) is None
+        assert w.server.bookie.removals.stage_of(ledger_id) is None
         assert not w.server.guard.history.deleted(ledger_id)
 
 

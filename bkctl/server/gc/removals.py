@@ -23,7 +23,7 @@ LedgerIds = NDArray[np.int64]
 _CANCELLED = math.inf  # as the start of a period, which then never ends
 
 
-class Departure(enum.Enum):
+class Removal(enum.Enum):
     """How far the removal of a ledger from a bookie has progressed."""
 
     GRACE_PERIOD = enum.auto()
@@ -127,26 +127,26 @@ class GracePeriods:
         return records
 
 
-class Departures:
+class Removals:
     """The ledgers that were deleted or moved, and that the bookie still stores."""
 
     def __init__(self) -> None:
         self.deleted = GracePeriods()
         self.moved = GracePeriods()
-        self._pending: dict[Departure, set[int]] = {}
+        self._pending: dict[Removal, set[int]] = {}
 
-    def stage_of(self, ledger_id: int) -> Departure | None:
+    def stage_of(self, ledger_id: int) -> Removal | None:
         """Return the stage of the ledger's removal, or None if it stays."""
         for stage, ledger_ids in self._pending.items():
             if ledger_id in ledger_ids:
                 return stage
-        return Departure.GRACE_PERIOD if ledger_id in self.deleted or ledger_id in self.moved else None
+        return Removal.GRACE_PERIOD if ledger_id in self.deleted or ledger_id in self.moved else None
 
     def is_pending(self, ledger_id: int) -> bool:
         """Return whether the ledger may be deleted at any moment."""
         return any(ledger_id in ledger_ids for ledger_ids in self._pending.values())
 
-    def set_pending(self, stage: Departure, ledger_ids: Iterable[int]) -> None:
+    def set_pending(self, stage: Removal, ledger_ids: Iterable[int]) -> None:
         """Replace the ledgers of a pending stage, before their final check. They leave the other one."""
         chosen = set(ledger_ids)
         for pending in self._pending.values():
