@@ -10,6 +10,7 @@ from dataclasses import dataclass, field
 from itertools import combinations, islice
 from math import comb
 
+from bkctl.formats.ledger_identity import IMPORTING_KEY
 from bkctl.formats.loss_record import LossRecord
 from bkctl.formats.recovery_adds import RecoveryAdds
 from bkctl.inspection.facts import BookieStatus, LacResponse, LedgerFacts, Replica, ReplicaSurvey
@@ -31,6 +32,7 @@ class DiagnosisCode(enum.StrEnum):
     """
 
     METADATA_DAMAGED = "METADATA_DAMAGED"
+    IMPORT_UNFINISHED = "IMPORT_UNFINISHED"
     ENTRIES_LOST = "ENTRIES_LOST"
     RECOVERY_BLOCKED = "RECOVERY_BLOCKED"
     ENTRIES_UNREACHABLE = "ENTRIES_UNREACHABLE"
@@ -122,7 +124,9 @@ def diagnose(facts: LedgerFacts) -> Diagnosis:
         verdict=found[0].code,
         summary=found[0].text,
         next_command=loss_command if is_final else _next_command(facts, found[0]),
-        can_read=codes.isdisjoint((DiagnosisCode.ENTRIES_LOST, DiagnosisCode.ENTRIES_UNREACHABLE))
+        can_read=codes.isdisjoint(
+            (DiagnosisCode.IMPORT_UNFINISHED, DiagnosisCode.ENTRIES_LOST, DiagnosisCode.ENTRIES_UNREACHABLE)
+        )
         and not LossRecord.of(case.survey.metadata).entries,
         can_recover=True if case.survey.metadata.closed else DiagnosisCode.RECOVERY_BLOCKED not in codes,
         can_write=state is MetadataState.OPEN
@@ -245,6 +249,12 @@ def _corruption(case: _Case) -> Iterator[DiagnosisFinding]:
         yield DiagnosisFinding(
             DiagnosisCode.ENTRIES_UNREACHABLE, text + _must_return_text(1, down), down, doubtful.count, shown
         )
+
+
+def _import(case: _Case) -> Iterator[DiagnosisFinding]:
+    if IMPORTING_KEY in case.survey.metadata.custom_metadata:
+        text = "its import has not finished, so it may lack entries; wait for that import, or run it again"
+        yield DiagnosisFinding(DiagnosisCode.IMPORT_UNFINISHED, text)
 
 
 def _given_up(case: _Case) -> Iterator[DiagnosisFinding]:
@@ -466,7 +476,18 @@ def _listing(case: _Case) -> Iterator[DiagnosisFinding]:
         yield DiagnosisFinding(DiagnosisCode.NOT_LISTED, text, named)
 
 
-_RULES = (_entries, _corruption, _recovery, _writer, _replicas, _bookies, _marker, _listing, _given_up)
+_RULES = (
+    _import,
+    _entries,
+    _corruption,
+    _recovery,
+    _writer,
+    _replicas,
+    _bookies,
+    _marker,
+    _listing,
+    _given_up,
+)
 
 
 # -- messages --------------------------------------------------------------------------------------
@@ -558,6 +579,6 @@ def _next_command(facts: LedgerFacts, finding: DiagnosisFinding) -> str | None:
             if finding.bookies:
                 return f"bkctl bookie show {finding.bookies[0]}"
             return f"bkctl ledger replicas {ledger} --missing"
-        case DiagnosisCode.METADATA_DAMAGED:
+        case DiagnosisCode.METADATA_DAMAGED | DiagnosisCode.IMPORT_UNFINISHED:
             return f"bkctl ledger show {ledger}"
     return None

@@ -54,12 +54,14 @@ class Case:
     spare: int = 0  # writable bookies beside them
     mark: UnderreplicationMarker | None = None
     repairs_enabled: bool = True
+    custom: Mapping[str, bytes] = field(default_factory=dict)
 
     def facts(self) -> LedgerFacts:
         metadata = LedgerMetadata(
             *self.sizes,
             tuple(Segment(EntryId(first), tuple(map(BookieId, e))) for first, e in self.ensembles.items()),
             state=self.state,
+            custom_metadata=self.custom,
             last_entry_id=EntryId(self.last if self.state is CLOSED else -1),
         )
         names = dict.fromkeys("".join(self.ensembles.values()))
@@ -110,6 +112,11 @@ class Case:
 
 TABLE = {
     "closed, all there": (Case(), DiagnosisCode.HEALTHY, None),
+    "closed during its import": (
+        Case(custom={"bkctl.importing": b""}),
+        DiagnosisCode.IMPORT_UNFINISHED,
+        "ledger show 42",
+    ),
     "closed and empty": (Case(last=-1), DiagnosisCode.HEALTHY, None),
     "closed, a bookie is away": (Case(silent="b"), DiagnosisCode.BOOKIES_DOWN, "bookie show b"),
     "closed, two of three are away": (Case(silent="bc"), DiagnosisCode.BOOKIES_DOWN, "bookie show b"),

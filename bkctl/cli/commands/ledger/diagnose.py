@@ -70,8 +70,8 @@ def diagnose(
     reports whether enough bookies can be fenced, whether every entry can be read, which bookies must return,
     whether the ledger is being written or repaired, and what to do next. It changes nothing and does not
     fence the ledger. The verdict is one of HEALTHY, WRITER_ALIVE, WRITER_UNKNOWN (the ledger is open, and no
-    entry was added during the check), BOOKIES_DOWN, REPLICAS_MISSING, WRITE_BLOCKED, RECOVERY_RUNNING,
-    RECOVERY_NEEDED, ENTRIES_UNREACHABLE, RECOVERY_BLOCKED, ENTRIES_LOST, METADATA_DAMAGED.
+    entry was added during the check), BOOKIES_DOWN, REPLICAS_MISSING, WRITE_BLOCKED, IMPORT_UNFINISHED,
+    RECOVERY_RUNNING, RECOVERY_NEEDED, ENTRIES_UNREACHABLE, RECOVERY_BLOCKED, ENTRIES_LOST, METADATA_DAMAGED.
 
     To find corrupt entries, it reads up to 32 MiB of the ledger. 'bkctl ledger verify' reads all of it.
 
