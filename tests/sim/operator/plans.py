@@ -481,7 +481,7 @@ class _ReuseGenerator(_Generator):
     def reused_ids(self) -> list[str]:
         old = [self.write(), "add A 2", self.one("close A", "close A", "recover A", "abandon A", "add A 1")]
         meanwhile = self.one([], ["add A 1"], ["add A 1", "add B 2"], ["close A"], ["restart all"], ["gc"])
-        ending = self.one(["abandon B", "recover B"], ["recover B", "add B 1"], ["close B"], [])
+        ending = self.one(["abandon B", "recover_like_java B"], ["recover B", "add B 1"], ["close B"], [])
         ending += self.one([], [], [], ["delete B", "undo_deletion A"])
         return [*old, *self.deletion(), self.reuse("B"), "release", *meanwhile, *ending]
 

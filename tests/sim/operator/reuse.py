@@ -4,14 +4,18 @@ Two ledgers with one id are never mixed (I2), and a fenced writer stays fenced (
 has created is either complete, or cannot be read. Repeating an import completes it without a duplicate (I29).
 """
 
+import asyncio
 import io
 import secrets
 from functools import partial
 from typing import Any
+from unittest.mock import patch
 
+from bkctl.client import recovery
 from bkctl.client.bookkeeper import BookKeeper
 from bkctl.client.writer import LedgerWriter
 from bkctl.errors import BkctlError
+from bkctl.formats.ledger_identity import identity_of
 from bkctl.operations import BookKeeperAdmin
 from bkctl.operations.ledgers.create import NewLedger, attach_writer
 from bkctl.operations.ledgers.import_ import check_import
@@ -25,6 +29,8 @@ from tests.sim.operator.processes import URI, Process
 from tests.sim.operator.simulation import Command, Simulation
 from tests.sim.world import S
 
+_JAVA_RECOVERY = "java recovery"
+
 
 class ReuseSimulation(Simulation):
     def __init__(self, *arguments: Any) -> None:
@@ -32,6 +38,10 @@ class ReuseSimulation(Simulation):
         self._archive: bytes | None = None
         self._deletions: dict[str, Command] = {}
         self._first_starts: dict[Ledger, int] = {}  # the starts of all bookies before each ledger's first add
+
+    def run(self) -> None:
+        with patch.object(recovery, "identity_of", _identity_in_fence):
+            super().run()
 
     # -- applications --------------------------------------------------------------------------------
 
@@ -70,6 +80,14 @@ class ReuseSimulation(Simulation):
         successors = [each for each in self.oracle.ledgers.values() if each.path in ("", ledger.path)]
         if has_reconnected and len(successors) > 1:
             self.oracle.mix(successors, "a former writer without a fence reconnects")
+
+    def do_recover_like_java(self, name: str) -> None:
+        """Recover a ledger with fences that carry no identity, so that the bookies must read the store."""
+        if ledger := self._ledger(name):
+            running = [bookie.process for bookie in self.bookies if bookie.process is not None]
+            if ledger.unannounced and any(each.held or each.hold_at is not None for each in running):
+                self.oracle.mix([ledger], "a bookie cannot read the store during a fence without an identity")
+            self._with_client(_JAVA_RECOVERY, lambda client: client.recover_ledger(ledger.ledger_id))
 
     def do_delete(self, name: str) -> None:
         if (ledger := self._ledger(name)) and ledger.exists:
@@ -188,6 +206,10 @@ class ReuseSimulation(Simulation):
         assert reader.last_add_confirmed + 1 == ledger.sent, (
             f"I29: the unfinished {ledger.name} can be read, and ends at entry {reader.last_add_confirmed}"
         )
+
+
+def _identity_in_fence(metadata: LedgerMetadata) -> bytes | None:
+    return None if asyncio.get_running_loop().name == _JAVA_RECOVERY else identity_of(metadata)
 
 
 async def _create_with_library(
