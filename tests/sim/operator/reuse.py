@@ -13,6 +13,7 @@ from unittest.mock import patch
 
 from bkctl.client import recovery
 from bkctl.client.bookkeeper import BookKeeper
+from bkctl.client.reader import LedgerReader
 from bkctl.client.writer import LedgerWriter
 from bkctl.errors import BkctlError
 from bkctl.formats.ledger_identity import identity_of
@@ -193,6 +194,13 @@ class ReuseSimulation(Simulation):
             assert error is None or "--new-ids" in str(error), (
                 f"I29: an import fails without a remedy: {error}"
             )
+
+    async def _open_with_loss(self, client: BookKeeper, ledger: Ledger) -> LedgerReader:
+        """Excuse the documented limit: entries become leftovers if a bookie notices a reuse too late."""
+        for bookie in self.bookies if ledger.unannounced else ():
+            if stored := bookie.server.storage.ledger(ledger.ledger_id):
+                ledger.unreadable.update(each for each in range(ledger.sent) if each in stored.leftovers)
+        return await super()._open_with_loss(client, ledger)
 
     async def _read(self, client: BookKeeper, ledger: Ledger) -> None:
         if not ledger.is_importing:
