@@ -52,7 +52,7 @@ def test_no_invariant_breaks(profile, seed):
         pytest.param(137, "reused ids", id="leftovers block a recovery after a slow store"),
         pytest.param(4, "reused ids", id="an open ledger is restored over its successor"),
         pytest.param(82, "reused ids", id="a bookie cannot read the store when an id is reused"),
-        pytest.param(130, "reused ids", id="a bookie cannot read the store during a recovery"),
+        pytest.param(261, "reused ids", id="a bookie cannot read the store during a recovery"),
     ],
 )
 def test_no_invariant_breaks_in_a_rare_case(seed, profile):
