@@ -79,6 +79,12 @@ async def check_directories(
             f"the directories have no readable cookie and the cluster has no bookie {bookie_id}, so the other"
             " replicas of their entries are unknown"
         )
+    own_ids = {None, await read_instance_id(store.tree, store.root)}
+    if data.may_retain_ledgers and all(instance_id in own_ids for _, instance_id in data.owners):
+        losses.append(
+            "it retains ledgers that the metadata store does not know, so their other replicas are unknown"
+            " (see 'bkctl gc release')"
+        )
     return ErasureCheck(ledgers, tuple(losses))
 
 

@@ -2,12 +2,14 @@
 
 from unittest.mock import patch
 
+import numpy as np
 import pytest
 
 from bkctl.__main__ import main
 from bkctl.cli.exit_codes import ExitCode
 from bkctl.client.transport.handshake import NO_CREDENTIALS
 from bkctl.formats import cookie
+from bkctl.formats.bookie_history import RETAINED_NAME, encode_ids
 from bkctl.formats.result_code import ResultCode
 from bkctl.metadata.store import MetadataStore
 from bkctl.operations.bookies.stop_check import check_stop
@@ -163,6 +165,14 @@ def test_the_bookies_of_a_deleted_cluster_are_formatted_on_any_host(bkctl, conf,
     for file in undo_files():
         file.unlink()
     assert format_all_below(bkctl, tmp_path / "running", uri).code == 0
+
+
+@pytest.mark.parametrize(("retained", "code"), [([7], ExitCode.REFUSED), ([], 0)])
+def test_a_retained_ledger_counts_as_a_possible_loss(bkctl, conf, uri, tmp_path, retained, code):
+    assert bkctl("ledger", "delete", "7", "--confirm", "1", "-u", uri).code == 0
+    (tmp_path / "ledgers/current" / RETAINED_NAME).write_bytes(encode_ids(np.array(retained, np.int64)))
+    result = bkctl("bookie", "format", "-c", conf, "--confirm", "b")
+    assert (result.code, "retains ledgers" in result.err) == (code, bool(retained))
 
 
 def test_an_unreadable_cookie_neither_skips_the_check_nor_prevents_the_format(bkctl, conf):
