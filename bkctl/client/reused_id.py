@@ -4,7 +4,7 @@ Bookies keep a deleted ledger for some time, and entries carry only the ledger's
 a new ledger would therefore take the old entries for its own. Before the client creates the metadata, it has
 the bookies delete what is left, and it avoids those that cannot.
 
-For an id that was never used, this costs one request to each bookie of the ensemble.
+For an id that was never used, this costs one request to each registered bookie.
 """
 
 import asyncio
@@ -75,7 +75,7 @@ class ReusedIds:
 
     @contextmanager
     def overwriting(self, ledger_id: LedgerId) -> Iterator[None]:
-        """Also use bookies that cannot delete the earlier ledger, such as Apache BookKeeper's.
+        """Permit bookies that cannot delete the earlier ledger, such as Apache BookKeeper's.
 
         That is safe only if the caller closes the new ledger itself, or else deletes it. An import does so.
         """
@@ -96,20 +96,20 @@ class ReusedIds:
             ConflictError: Too many bookies may keep its entries.
             NotEnoughBookiesError: No id would get an ensemble.
         """
-        ensemble = await self._choose(quorums, custom_metadata, ())
-        states = await self._query(ensemble, ledger_id, timeout_s=_FIRST_RESPONSE_S)
-        if unresponsive := [each for each in ensemble if states[each] is None]:
-            with suppress(NotEnoughBookiesError):  # such a bookie detects a reuse itself
-                ensemble = await self._choose(quorums, custom_metadata, unresponsive)
-                states |= await self._query({*ensemble} - {*states}, ledger_id, timeout_s=_FIRST_RESPONSE_S)
-        if all(state in (None, IdState.UNUSED) for state in states.values()):
-            return IdPlan(ensemble, states)
         ledgers = self._store.ledgers
         retry = ledgers.retry_policy(self._store_timeout_ms)
-        if await retry.call(lambda: ledgers.exists(ledger_id)):
-            raise LedgerExistsError(f"ledger {ledger_id} already exists; choose another id")
+        ensemble = await self._choose(quorums, custom_metadata, ())
         registered = (await retry.call(self._store.registration.sets)).registered
-        states |= await self._query((each for each in registered if states.get(each) is None), ledger_id)
+        states = await self._query({*registered, *ensemble}, ledger_id, timeout_s=_FIRST_RESPONSE_S)
+        unresponsive = [each for each in states if states[each] is None]
+        if all(state in (None, IdState.UNUSED) for state in states.values()):
+            if not {*ensemble}.isdisjoint(unresponsive):
+                with suppress(NotEnoughBookiesError):  # such a bookie detects a reuse itself
+                    ensemble = await self._choose(quorums, custom_metadata, unresponsive)
+            return IdPlan(ensemble, states)
+        if await retry.call(partial(ledgers.exists, ledger_id)):
+            raise LedgerExistsError(f"ledger {ledger_id} already exists; choose another id")
+        states |= await self._query(unresponsive, ledger_id)
         if await retry.call(partial(are_deletions_paused, self._store.tree, self._store.root)):
             states |= {each: IdState.KEPT for each in states if states[each] is IdState.REMOVABLE}
         return await self._plan(ledger_id, quorums, custom_metadata, states)

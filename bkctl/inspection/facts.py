@@ -66,7 +66,7 @@ class Replica:
     `segment`: its number, from 0. `unknown`: entries that were read one by one, and got neither yes nor no.
     `beyond`: entries after the known end of the ledger; only in the last segment. `given_up`: entries that
     the bookie lacks because an operator has accepted their loss; `found` does not count them.
-    `is_denied`: whether the bookie does not have this ledger, although it may have another one with its id.
+    `is_displaced`: whether the bookie stores another ledger with this id instead.
     """
 
     segment: int
@@ -77,7 +77,7 @@ class Replica:
     beyond: int = 0
     error: str | None = None
     given_up: int = 0
-    is_denied: bool = False
+    is_displaced: bool = False
 
     @property
     def expected(self) -> int:

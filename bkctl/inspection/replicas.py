@@ -153,7 +153,7 @@ async def _survey_bookies(
                 unknown=report.unknown,
                 beyond=extra,
                 error=report.error,
-                is_denied=report.is_denied,
+                is_displaced=report.is_displaced,
             )
             replicas[position] = _apply_loss_record(replica, given_up)
 

@@ -52,6 +52,10 @@ async def check_restorable(
     if metadata.closed and metadata.last_entry_id < 0:
         return Restorability(None)
     found = await survey_metadata(client, ledger_id, metadata, one_by_one=True, ends_only=True, fences=False)
+    if displaced := [replica.bookie_id for replica in found.replicas if replica.is_displaced]:
+        return Restorability(
+            f"{displaced[0]} has another ledger with this id, whose entries readers would get"
+        )
     running = [bookie_id for bookie_id, status in found.statuses.items() if status.registered != "lost"]
     leaving = [bookie_id for bookie_id in running if await first_decommissioned(client.metadata, [bookie_id])]
     found = _without(found, leaving)
@@ -125,7 +129,6 @@ def _end_in_doubt(found: ReplicaSurvey, later: BookieStatuses) -> str | None:
         and (
             replica.missing
             or replica.unknown
-            or replica.is_denied
             or any(
                 each[replica.bookie_id].response is not LacResponse.ENTRIES
                 for each in (found.statuses, later)

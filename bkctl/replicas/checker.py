@@ -21,6 +21,7 @@ from bkctl.errors import (
     BookKeeperError,
     CorruptDataError,
     DataUnknownError,
+    NoSuchEntryError,
     RequestTimeoutError,
     WriteOnReadOnlyBookieError,
 )
@@ -82,14 +83,14 @@ class StripeReport:
         unknown: The number of entries that were read and were neither returned nor denied.
         beyond: The number of entries that the bookie lists after the ledger's known end.
         error: The last error.
-        is_denied: Whether the bookie has responded that it does not have this ledger.
+        is_displaced: Whether the bookie stores another ledger with this id instead.
     """
 
     found: GapFinder | None
     unknown: int = 0
     beyond: int = 0
     error: str | None = None
-    is_denied: bool = False
+    is_displaced: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -334,10 +335,9 @@ class LedgerChecker(ReplicaLister):
             if not isinstance(listed, _NoList):
                 return _compare(listed, stripes, last_entry_id)
             reason = listed.reason
-        except NEGATIVE:
-            return [
-                replace(each, is_denied=True) for each in _compare(Availability(), stripes, last_entry_id)
-            ]
+        except NEGATIVE as error:
+            reports = _compare(Availability(), stripes, last_entry_id)
+            return [replace(each, is_displaced=isinstance(error, NoSuchEntryError)) for each in reports]
         except WriteOnReadOnlyBookieError:
             return [StripeReport(None, error="its directory for this ledger is offline") for _ in stripes]
         except (BookKeeperError, CorruptDataError) as error:

@@ -22,7 +22,7 @@ from bkctl.errors import (
     DataUnknownError,
     LedgerFencedError,
     MetadataStoreError,
-    NoSuchLedgerError,
+    NoSuchEntryError,
     NoSuchLedgerOnMetadataServerError,
     RefusedError,
     WriteError,
@@ -91,10 +91,13 @@ class Successions:
         return find_owner(ledger.identity, stored_ms, metadata, has_new_writer=has_new_writer)
 
     def require_ledger(self, identity: bytes, stored: LedgerDescriptor) -> None:
-        """Raise NoSuchLedgerError if the stored entries are no replicas of the ledger with this identity."""
+        """Raise NoSuchEntryError if the stored entries are no replicas of the ledger with this identity.
+
+        No other list gets that error, so the client can distinguish it from an unknown id.
+        """
         added_ms = self._guard.store_time_max_ms(stored.added_ns) if stored.added_ns else None
         if not may_have_entries_of(identity, stored.identity, added_ms):
-            raise NoSuchLedgerError(f"this bookie has another ledger with the id {stored.ledger_id}")
+            raise NoSuchEntryError(f"this bookie has another ledger with the id {stored.ledger_id}")
 
     def admit(self, request: Request, ledger_id: LedgerId, found: Found, then: Completion) -> None:
         """Call `then` once an add or a fence cannot meet an earlier ledger. That is usually at once."""

@@ -53,6 +53,8 @@ def test_no_invariant_breaks(profile, seed):
         pytest.param(4, "reused ids", id="an open ledger is restored over its successor"),
         pytest.param(82, "reused ids", id="a bookie cannot read the store when an id is reused"),
         pytest.param(261, "reused ids", id="a bookie cannot read the store during a recovery"),
+        pytest.param(816, "reused ids", id="only some bookies have replaced a ledger that is restored"),
+        pytest.param(1012, "reused ids", id="an id is reused on other bookies"),
     ],
 )
 def test_no_invariant_breaks_in_a_rare_case(seed, profile):

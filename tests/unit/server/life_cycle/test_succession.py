@@ -179,7 +179,7 @@ async def test_a_list_has_no_entries_of_another_ledger(tmp_path):
     async def is_listed(identity):
         wire = await Wire.to(w.server)
         response = await wire.ask_v3(pb.GET_LIST_OF_ENTRIES_OF_LEDGER, ledgerId=7, ledgerIdentity=identity)
-        return {pb.EOK: True, pb.ENOLEDGER: False}[response.status]
+        return {pb.EOK: True, pb.ENOENTRY: False}[response.status]
 
     async with world(tmp_path, **CHECKED) as w:
         await write_old(w)
