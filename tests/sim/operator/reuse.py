@@ -85,9 +85,6 @@ class ReuseSimulation(Simulation):
     def do_recover_like_java(self, name: str) -> None:
         """Recover a ledger with fences that carry no identity, so that the bookies must read the store."""
         if ledger := self._ledger(name):
-            running = [bookie.process for bookie in self.bookies if bookie.process is not None]
-            if ledger.unannounced and any(each.held or each.hold_at is not None for each in running):
-                self.oracle.mix([ledger], "a bookie cannot read the store during a fence without an identity")
             self._with_client(_JAVA_RECOVERY, lambda client: client.recover_ledger(ledger.ledger_id))
 
     def do_delete(self, name: str) -> None:
