@@ -398,7 +398,6 @@ def deleted_ledgers(cluster, operator):
     cluster.add("b1", "b2", "b3")
     cluster.write(6)
     cluster.run(f"metadata backup {cluster.directory}/metadata.gz")
-    cluster.run("gc run --all --wait")  # the next collection is then ten minutes away
     with closing(operator.enter("bkctl ledger delete 3", answers=["1"])) as mistake:
         assert mistake.wait() == 0
     operator.run("undo list")
