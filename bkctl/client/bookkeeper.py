@@ -233,8 +233,8 @@ class BookKeeper:
                 quorum sizes.
             NotEnoughBookiesError: Too few writable bookies satisfy the placement policy.
             LedgerExistsError: A ledger with the given `ledger_id` already exists.
-            LedgerFencedError: Another client fenced the ledger while it was being created, or too many
-                bookies keep the fence of a deleted ledger with this id.
+            LedgerFencedError: Another client fenced the ledger while it was being created, or a bookie
+                keeps the fence of a deleted ledger with this id.
             ConflictError: Too many bookies cannot delete the entries of such a ledger.
         """
         return await self._new_writer(

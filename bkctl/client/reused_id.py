@@ -92,7 +92,7 @@ class ReusedIds:
 
         Raises:
             LedgerExistsError: The ledger exists.
-            LedgerFencedError: Too many bookies keep the fence of an earlier ledger.
+            LedgerFencedError: A bookie keeps the fence of an earlier ledger.
             ConflictError: Too many bookies may keep its entries.
             NotEnoughBookiesError: No id would get an ensemble.
         """
@@ -134,6 +134,8 @@ class ReusedIds:
         overwrites = ledger_id in self._overwritten or IMPORTING_KEY in custom_metadata
         usable_max = IdState.STORED if overwrites else IdState.REMOVABLE
         unusable = {each: state for each, state in states.items() if state is None or state > usable_max}
+        if IdState.FENCED in unusable.values():  # its recovery may still copy old entries to any bookie
+            raise _explain(ledger_id, unusable)
         try:
             return IdPlan(await self._choose(quorums, custom_metadata, unusable), states)
         except NotEnoughBookiesError as error:

@@ -140,7 +140,7 @@ class Bookie:
             when_capacity_available=self.when_capacity_available,
             on_released=self.backpressure.resume_if_drained,
         )
-        self.removals = Removals()
+        self.removals = Removals(self._leave_fast_path)
         self.life_cycles = LifeCycles(storage, history, self.removals, self._now_ns)
         self._redundant_adds = RedundantAdds(overwrite_lookup, self.life_cycles)
         self.lac_waiters = LacWaiters()
@@ -249,9 +249,15 @@ class Bookie:
             raise copy(rejection)  # a copy avoids a reference cycle through this frame
         descriptor = self._open_or_create(ledger_id, master_key)
         descriptor.writer_checked = rejection is None
+        self.removals.postpone(ledger_id)
         if verdict.identity is not None and peer is not None:
             self._note_writer(peer, descriptor, verdict.identity, verdict.first_entry_id)
         return descriptor
+
+    def _leave_fast_path(self, ledger_id: int) -> None:
+        """Have a ledger's next add checked, because a new ledger may take the id during its deletion."""
+        if (descriptor := self.storage.ledger(ledger_id)) is not None:
+            descriptor.writer_checked = False
 
     def _note_writer(
         self, peer: Peer, descriptor: LedgerDescriptor, identity: bytes, first_entry_id: int | None
@@ -259,7 +265,9 @@ class Bookie:
         """Record that the store has a ledger with this identity, and that `peer` writes it."""
         ledger_id, directory = descriptor.ledger_id, descriptor.directory
         self.removals.cancel(ledger_id)
-        if descriptor.writer is None and first_entry_id is not None:
+        if descriptor.leftovers:
+            self.overwrites.replace_writer(peer, descriptor)
+        elif descriptor.writer is None and first_entry_id is not None:
             former = self.life_cycles.former_writer(ledger_id, identity)
             if former is not None and not former.closed:
                 self.overwrites.suspect(former, descriptor, first_entry_id)

@@ -30,6 +30,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from itertools import islice
 from typing import Generic, Protocol, TypeVar
+from weakref import ref
 
 from bkctl.errors import BookKeeperError, LedgerFencedError, WriteError
 from bkctl.formats.entry import Digester, read_header
@@ -191,6 +192,13 @@ class OverwriteCheck(Generic[_P]):
         because it cannot have confirmed an entry before it has sent it here.
         """
         self._watch(peer, ledger).expected_entry_id = first_entry_id
+
+    def replace_writer(self, peer: _P, ledger: LedgerDescriptor) -> None:
+        """Make `peer` the writer of a ledger with leftovers, and suspect the connection that wrote them."""
+        former = None if ledger.writer is None else ledger.writer()
+        if former is not None and former is not peer and not former.closed:
+            self.suspect(former, ledger, 0)
+        ledger.writer = ref(peer)
 
     def _watch(self, peer: _P, ledger: LedgerDescriptor) -> _Writer[_P]:
         writers = self._writers.setdefault(ledger, {})
@@ -369,6 +377,7 @@ class OverwriteCheck(Generic[_P]):
                 ledger.key_journaled = False  # so that the identity is durable with the next entry
             if writer.adds[0].entry_id in ledger.leftovers:
                 writer.is_rejected, writer.reuses_id = False, True
+                self.replace_writer(writer.peer, ledger)
         self._resume(writer, {})
 
     def _ask_peers(self, writer: _Writer[_P]) -> bool:

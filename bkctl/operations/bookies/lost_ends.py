@@ -99,10 +99,8 @@ class LedgerEndFinder:
                     lac, stored_until = max(lac, its_lac), max(stored_until, its_last)
                     deciding.append(BookieIndex(index))
         last, first_unreadable, intact = await self._tail(ledger_id, metadata, registered, lac, stored_until)
-        leftover = None
-        if metadata.state is MetadataState.IN_RECOVERY and len(deciding) == len(
-            {*segment.ensemble} & {*registered}
-        ):
+        leftover, running = None, {*segment.ensemble} & {*registered}
+        if metadata.state is MetadataState.IN_RECOVERY and len(deciding) == len(running):
             leftover = await self._find_leftover(ledger_id, metadata, deciding, intact.within(lac + 1, last))
         if leftover is not None:
             last = leftover - 1
@@ -211,10 +209,14 @@ class LedgerEndFinder:
     ) -> bool:
         """Whether a recovery gets past this entry: enough bookies deny it, or a writer has just added it."""
         schedule, denials = RoundRobinSchedule.of(metadata), 0
+        # Only a fencing read reveals a possible leftover, and it must not stop a writer.
+        key = Digester.of(metadata).master_key if metadata.state is MetadataState.IN_RECOVERY else None
         for index in schedule.write_set(entry_id):
             if (bookie_id := metadata.last_segment.ensemble[index]) in registered:
                 try:
-                    body = await self._client.pool.channel(bookie_id).read_entry(ledger_id, entry_id)
+                    body = await self._client.pool.channel(bookie_id).read_entry(
+                        ledger_id, entry_id, fence_key=key
+                    )
                     Digester.of(metadata).open_entry(body, ledger_id, entry_id)
                     return True
                 except NEGATIVE:

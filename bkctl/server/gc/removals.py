@@ -9,7 +9,7 @@ deleted again has another one, and so gets a new period even if the bookie has s
 
 import enum
 import math
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 
 import numpy as np
 from numpy.typing import NDArray
@@ -128,9 +128,13 @@ class GracePeriods:
 
 
 class Removals:
-    """The ledgers that were deleted or moved, and that the bookie still stores."""
+    """The ledgers that were deleted or moved, and that the bookie still stores.
 
-    def __init__(self) -> None:
+    `on_pending` receives each ledger before its final check.
+    """
+
+    def __init__(self, on_pending: Callable[[int], None] = lambda _ledger_id: None) -> None:
+        self._on_pending = on_pending
         self.deleted = GracePeriods()
         self.moved = GracePeriods()
         self._pending: dict[Removal, set[int]] = {}
@@ -152,9 +156,11 @@ class Removals:
         for pending in self._pending.values():
             pending -= chosen
         self._pending[stage] = chosen
+        for ledger_id in chosen:
+            self._on_pending(ledger_id)
 
     def postpone(self, ledger_id: int) -> None:
-        """Keep a ledger until its next final check, because a client relies on a list of its entries."""
+        """Keep a ledger until its next final check, because a client has listed or added entries."""
         for pending in self._pending.values():
             pending.discard(ledger_id)
 

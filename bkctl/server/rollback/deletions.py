@@ -13,6 +13,7 @@ from contextlib import suppress
 import numpy as np
 
 from bkctl.errors import CorruptDataError, RefusedError
+from bkctl.metadata.deletion_pause import are_deletions_paused
 from bkctl.runtime.batches import batched
 from bkctl.runtime.text import count_of
 from bkctl.runtime.timestamps import now_ms
@@ -125,8 +126,10 @@ class Deletions:
     async def release(self, count: int) -> None:
         """Delete the releasable ledgers, but serve those that the store has again.
 
-        Raises RefusedError unless there are `count` of them.
+        Raises RefusedError unless there are `count` of them, and while deletions are paused.
         """
+        if await are_deletions_paused(self._store.tree, self._store.root):
+            raise RefusedError("nothing was released, because deletions are paused")
         ledger_ids, releasable = self.retained.ledger_ids, self.retained.releasable
         if len(releasable) != count:
             raise RefusedError(

@@ -70,6 +70,8 @@ class ReuseSimulation(Simulation):
         try:
             await super()._add(ledger, writer, count)
         finally:
+            if not ledger.exists and not ledger.metadata.closed:  # it may have been deleted during the add
+                self._excuse_unfenced_writer(ledger, has_reconnected)
             if ledger.metadata.closed and not ledger.exists:
                 self.world.covered["add to a closed and deleted ledger"] += 1
                 assert ledger.acknowledged <= ledger.metadata.last_entry_id + 1, (

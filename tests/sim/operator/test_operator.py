@@ -55,6 +55,10 @@ def test_no_invariant_breaks(profile, seed):
         pytest.param(261, "reused ids", id="a bookie cannot read the store during a recovery"),
         pytest.param(816, "reused ids", id="only some bookies have replaced a ledger that is restored"),
         pytest.param(1012, "reused ids", id="an id is reused on other bookies"),
+        pytest.param(1116, "reused ids", id="a recovery of the earlier ledger is still running"),
+        pytest.param(1266, "reused ids", id="a possible leftover is not stored"),
+        pytest.param(1389, "reused ids", id="the earlier writer continues after its leftovers"),
+        pytest.param(1448, "reused ids", id="a new writer adds during the final check of a deletion"),
     ],
 )
 def test_no_invariant_breaks_in_a_rare_case(seed, profile):

@@ -99,16 +99,16 @@ async def test_a_rejected_creation_changes_nothing(tmp_path, obstacle, error, me
         assert all(server.storage.ledger(77).highest_entry_id == 9 for server in servers)
 
 
-async def test_a_fenced_id_is_placed_on_other_bookies(tmp_path):
-    async with cluster(tmp_path, 4) as (_servers, connect):
+async def test_a_used_id_avoids_a_bookie_that_does_not_respond(tmp_path):
+    async with cluster(tmp_path, 3) as (servers, connect):
         client = await connect()
-        fenced = (await write_old(client, **PAIR)).metadata.last_segment.ensemble
-        await (await connect()).open_ledger(77)
+        await (await write_old(client)).close()
+        servers[0].successions.prepare_reuse = lambda *_, **__: asyncio.Event().wait()
         for _ in range(5):
             await client.delete_ledger(77)
             writer = await write_old(await connect(), **PAIR)
             await writer.close()
-            assert not {*fenced} & {*writer.metadata.last_segment.ensemble}
+            assert {*writer.metadata.last_segment.ensemble} == {"b1", "b2"}
 
 
 async def test_bookies_that_ignore_the_request_serve_only_a_writer_that_overwrites(tmp_path):

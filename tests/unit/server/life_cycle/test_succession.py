@@ -5,8 +5,10 @@ from dataclasses import replace
 from itertools import product
 from unittest.mock import patch
 
+import numpy as np
 import pytest
 
+from bkctl.errors import RefusedError
 from bkctl.formats import request_v2 as v2
 from bkctl.formats.ledger_identity import identity_of
 from bkctl.formats.pb import wire_pb2 as pb
@@ -224,3 +226,14 @@ async def test_a_new_token_alone_deletes_nothing_without_a_new_writer(tmp_path, 
         await add_all(w.wire, entries(words))
         assert await recover(w) == recovered
         assert await content(w) == (words or STORED)
+
+
+async def test_no_retained_ledger_is_released_while_deletions_are_paused(tmp_path):
+    async with world(tmp_path, **CHECKED) as w:
+        await write_old(w)
+        await w.store.ledgers.delete(7)
+        await w.server.retained.add(np.array([7]))
+        await set_deletions_paused(w.store.tree, w.store.root, True)
+        with pytest.raises(RefusedError, match="paused"):
+            await w.server.deletions.release(1)
+        assert (w.retained(), await id_state(w)) == ({7}, IdState.KEPT)
