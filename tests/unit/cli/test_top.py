@@ -73,6 +73,7 @@ REPLICATION = {
     "complete": True,
     "marks": [],
     "configured_delay_s": None,
+    "deletions_paused": False,
 }
 
 
