@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from bkctl.client.transport.handshake import Credentials
 from bkctl.errors import BkctlError, NoSuchLedgerOnMetadataServerError
 from bkctl.metadata.cluster import read_instance_id
+from bkctl.metadata.deletion_pause import are_deletions_paused
 from bkctl.metadata.ledgers import LedgerResult
 from bkctl.metadata.predecessors import is_predecessor
 from bkctl.metadata.store import MetadataStore
@@ -84,6 +85,10 @@ async def check_directories(
         losses.append(
             "it retains ledgers that the metadata store does not know, so their other replicas are unknown"
             " (see 'bkctl gc release')"
+        )
+    if await are_deletions_paused(store.tree, store.root):
+        losses.append(
+            "deletions are paused, so it may have the last replica of a ledger that is to be restored"
         )
     return ErasureCheck(ledgers, tuple(losses))
 

@@ -175,6 +175,13 @@ def test_a_retained_ledger_counts_as_a_possible_loss(bkctl, conf, uri, tmp_path,
     assert (result.code, "retains ledgers" in result.err) == (code, bool(retained))
 
 
+def test_paused_deletions_protect_a_deleted_ledger_from_a_format(bkctl, conf, uri):
+    assert bkctl("ledger", "delete", "7", "--confirm", "1", "-u", uri).code == 0
+    assert bkctl("gc", "pause", "--deletions", "-u", uri).code == 0
+    refused = bkctl("bookie", "format", "-c", conf, "--confirm", "b")
+    assert (refused.code, "deletions are paused" in refused.err) == (ExitCode.REFUSED, True)
+
+
 def test_an_unreadable_cookie_neither_skips_the_check_nor_prevents_the_format(bkctl, conf):
     words = ("bookie", "format", "-c", conf, "--confirm", "b")
     with patch("bkctl.offline.cookies.read_version_bytes", side_effect=OSError("bad sector")):
