@@ -70,6 +70,7 @@ class StopScenario:
     reserved: frozenset[BookieId] = frozenset()
     hosts: Hosts = NO_HOSTS
     proof: Proof = Proof.QUORUM
+    has_moved: bool = False  # the stopping bookies store entries that the metadata now places elsewhere
 
     @property
     def left(self) -> frozenset[BookieId]:
@@ -181,7 +182,7 @@ def _unproven_write_sets(
         for first, members in enumerate(_write_sets(schedule, segment, last), segment.first_entry_id):
             left = [member for member in members if member in readable]
             is_proven = bookies.proof is Proof.QUORUM and len(left) > len(members) - schedule.ack_quorum_size
-            if not is_proven and not bookies.stopping.isdisjoint(members):
+            if not is_proven and (bookies.has_moved or not bookies.stopping.isdisjoint(members)):
                 yield first, last, left
 
 

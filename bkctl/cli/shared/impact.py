@@ -30,7 +30,7 @@ async def assess_replicas(
     """
     from bkctl.client.factory import client_settings
     from bkctl.client.transport.handshake import credentials_of
-    from bkctl.offline.erase import identify_data
+    from bkctl.offline.stored_data import identify_data
     from bkctl.operations.bookies.erasure import check_directories, check_erasure
     from bkctl.quorum.stop_safety import Proof
 

@@ -5,17 +5,19 @@ counts as a possible loss.
 """
 
 import asyncio
-from collections.abc import Sequence
-from dataclasses import dataclass
+from collections.abc import Collection, Sequence
+from dataclasses import dataclass, replace
 
 from bkctl.client.transport.handshake import Credentials
 from bkctl.errors import BkctlError, NoSuchLedgerOnMetadataServerError
+from bkctl.formats.bookie_history import owner_of
 from bkctl.metadata.cluster import read_instance_id
 from bkctl.metadata.deletion_pause import are_deletions_paused
+from bkctl.metadata.generations import Generations
 from bkctl.metadata.ledgers import LedgerResult
 from bkctl.metadata.predecessors import is_predecessor
 from bkctl.metadata.store import MetadataStore
-from bkctl.offline.erase import StoredData
+from bkctl.offline.stored_data import StoredData
 from bkctl.operations.bookies.recover import find_affected_ledgers
 from bkctl.operations.bookies.stop_check import open_evidence
 from bkctl.operations.bookies.stop_evidence import StopEvidence
@@ -71,7 +73,7 @@ async def check_directories(
     if not data.may_have_entries:
         return ErasureCheck()
     checks = [
-        await check_erasure(store, credentials, owner, instance_id, progress, proof)
+        await check_erasure(store, credentials, owner, instance_id, progress, proof, data.ledger_ids)
         for owner, instance_id in data.owners or [(bookie_id, None)]
     ]
     ledgers, losses = sum(each.ledgers for each in checks), [text for each in checks for text in each.losses]
@@ -80,17 +82,41 @@ async def check_directories(
             f"the directories have no readable cookie and the cluster has no bookie {bookie_id}, so the other"
             " replicas of their entries are unknown"
         )
+    return ErasureCheck(ledgers, (*losses, *await _find_unknown_ledgers(store, data)))
+
+
+async def _find_unknown_ledgers(store: MetadataStore, data: StoredData) -> list[str]:
+    """Return why the directories may hold ledgers that are still needed, but are not in this store."""
     own_ids = {None, await read_instance_id(store.tree, store.root)}
-    if data.may_retain_ledgers and all(instance_id in own_ids for _, instance_id in data.owners):
-        losses.append(
-            "it retains ledgers that the metadata store does not know, so their other replicas are unknown"
-            " (see 'bkctl gc release')"
-        )
+    if any(instance_id not in own_ids for _, instance_id in data.owners):
+        is_moved = any(record.restore_ids for record in data.generations)
+        return ["its cluster was restored from a backup, so it may exist elsewhere"] if is_moved else []
+    reasons = []
+    if data.may_retain_ledgers:
+        reasons.append("it retains ledgers that the metadata store does not know (see 'bkctl gc release')")
+    if await _is_store_older(store, data):
+        reasons.append("the metadata store is older than its data, and may lack its newest ledgers")
     if await are_deletions_paused(store.tree, store.root):
-        losses.append(
-            "deletions are paused, so it may have the last replica of a ledger that is to be restored"
-        )
-    return ErasureCheck(ledgers, tuple(losses))
+        reasons.append("deletions are paused, so it may have the last replica of a deleted ledger")
+    return reasons
+
+
+async def _is_store_older(store: MetadataStore, data: StoredData) -> bool:
+    """Return whether the store has gone back in time since a bookie has last used the directories."""
+    generations = Generations(store.tree, store.root, store.layout.manager)
+    restore_id = await generations.restore_id()
+    for bookie_id, instance_id in data.owners:
+        stored = await generations.generation(bookie_id)
+        for record in data.generations:
+            # A decommissioned bookie has no generation in the store either.
+            is_comparable = stored > 0 or restore_id not in (None, *record.restore_ids)
+            if (
+                record.owner == owner_of(bookie_id, instance_id)
+                and is_comparable
+                and stored < record.generation
+            ):
+                return True
+    return False
 
 
 async def check_erasure(
@@ -100,10 +126,12 @@ async def check_erasure(
     instance_id: str | None = None,
     progress: ProgressCallback | None = None,
     proof: Proof = Proof.READ,
+    stored_ids: Collection[int] = (),
 ) -> ErasureCheck:
     """Check that the other bookies have every entry of a stopped bookie.
 
     `instance_id` is that of the cookie in its directories. Without `credentials`, no bookie can be asked.
+    `stored_ids` are the ledgers on its disks, because a moved replica may have become the last one again.
     Raises BkctlError if the ledgers cannot be listed.
     """
     await store.tree.sync(store.root)
@@ -112,14 +140,24 @@ async def check_erasure(
     leaving = frozenset([bookie_id])
     named = await find_affected_ledgers(store, leaving, progress=progress)
     at_risk: dict[LedgerId, int | None] = dict.fromkeys(named.corrupt)
-    if credentials is None:
-        at_risk |= dict.fromkeys(named.sizes)
-    elif named.sizes:
-        scenario = StopScenario(
-            leaving, (await store.registration.sets()).registered, frozenset(), proof=proof
-        )
-        async with open_evidence(store, credentials, scenario) as evidence:
-            at_risk |= await _examine_ledgers(store, evidence, list(named.sizes), progress)
+    others = filter(store.ledgers.can_exist, map(LedgerId, sorted({*stored_ids} - {*named.sizes})))
+    moved = [
+        ledger_id
+        async for group in store.ledgers.read_many([*others])
+        for ledger_id, found in group
+        if isinstance(found, LedgerMetadata)
+    ]
+    own = StopScenario(leaving, (await store.registration.sets()).registered, frozenset(), proof=proof)
+    # A move has verified the digests, so lists suffice for its replicas.
+    for ledger_ids, scenario in (
+        ([*named.sizes], own),
+        (moved, replace(own, proof=Proof.LIST, has_moved=True)),
+    ):
+        if credentials is None:
+            at_risk |= dict.fromkeys(ledger_ids)
+        elif ledger_ids:
+            async with open_evidence(store, credentials, scenario) as evidence:
+                at_risk |= await _examine_ledgers(store, evidence, ledger_ids, progress)
     return ErasureCheck(named.count, await _describe_losses(store, at_risk) if at_risk else ())
 
 
@@ -173,8 +211,11 @@ async def _describe_losses(store: MetadataStore, at_risk: dict[LedgerId, int | N
 
     losses = []
     if lost := [ledger_id for ledger_id, count in at_risk.items() if count]:
-        entries = count_of(sum(filter(None, at_risk.values())), "entry")
-        losses.append(f"{entries} of {count_of(len(lost), 'ledger')} are on no running bookie {name(lost)}")
+        count = sum(filter(None, at_risk.values()))
+        entries, verb = count_of(count, "entry"), "is" if count == 1 else "are"
+        losses.append(
+            f"{entries} of {count_of(len(lost), 'ledger')} {verb} on no running bookie {name(lost)}"
+        )
     if unclosed := [ledger_id for ledger_id, count in at_risk.items() if count == 0]:
         ledgers = count_of(len(unclosed), "unclosed ledger")
         losses.append(f"the last entries of {ledgers} may be on no running bookie {name(unclosed)}")

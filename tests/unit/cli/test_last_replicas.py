@@ -1,5 +1,7 @@
 """A bookie's last replicas are not deleted unnoticed, even without a prompt."""
 
+from contextlib import ExitStack
+from dataclasses import replace
 from unittest.mock import patch
 
 import numpy as np
@@ -9,7 +11,13 @@ from bkctl.__main__ import main
 from bkctl.cli.exit_codes import ExitCode
 from bkctl.client.transport.handshake import NO_CREDENTIALS
 from bkctl.formats import cookie
-from bkctl.formats.bookie_history import RETAINED_NAME, encode_ids
+from bkctl.formats.bookie_history import (
+    GENERATION_NAME,
+    RETAINED_NAME,
+    decode_record,
+    encode_ids,
+    encode_record,
+)
 from bkctl.formats.result_code import ResultCode
 from bkctl.metadata.store import MetadataStore
 from bkctl.operations.bookies.stop_check import check_stop
@@ -180,6 +188,38 @@ def test_paused_deletions_protect_a_deleted_ledger_from_a_format(bkctl, conf, ur
     assert bkctl("gc", "pause", "--deletions", "-u", uri).code == 0
     refused = bkctl("bookie", "format", "-c", conf, "--confirm", "b")
     assert (refused.code, "deletions are paused" in refused.err) == (ExitCode.REFUSED, True)
+
+
+def change_generation(directory, **fields):
+    (file,) = directory.glob(f"**/{GENERATION_NAME}")
+    file.write_bytes(encode_record(replace(decode_record(file.read_bytes()), **fields)))
+
+
+def test_an_older_store_does_not_show_that_a_bookie_is_empty(bkctl, conf, uri, tmp_path):
+    assert bkctl("ledger", "delete", "7", "--confirm", "1", "-u", uri).code == 0
+    change_generation(tmp_path / "running", generation=1000)
+    refused = format_all_below(bkctl, tmp_path / "running", uri)
+    assert (refused.code, "store is older" in refused.err) == (ExitCode.REFUSED, True)
+
+
+def test_a_deleted_cluster_may_continue_in_a_restored_store(bkctl, conf, uri, tmp_path):
+    (planned,) = items(bkctl("metadata", "format", "--dry-run", "-u", uri, "-o", "json"))
+    assert bkctl("metadata", "format", "--confirm", planned["instance_id"], "-u", uri).code == 0
+    change_generation(tmp_path / "running", restore_ids=(5,))
+    refused = format_all_below(bkctl, tmp_path / "running", uri)
+    assert (refused.code, "may exist elsewhere" in refused.err) == (ExitCode.REFUSED, True)
+
+
+@pytest.mark.parametrize("is_lost", [False, True])
+def test_a_moved_replica_counts_if_its_successor_is_lost(bkctl, conf, uri, tmp_path, is_lost):
+    with ExitStack() as successor:
+        successor.callback(ThreadedBookie(uri, tmp_path / "next", bookieId="n").end)
+        with ExitStack() as source:
+            source.callback(ThreadedBookie(uri, tmp_path / "running", bookieId="b").end)
+            assert bkctl("bookie", "recover", "b", "--yes", "-u", uri).code == 0
+        if is_lost:
+            successor.close()
+        assert format_all_below(bkctl, tmp_path / "running", uri).code == (ExitCode.REFUSED if is_lost else 0)
 
 
 def test_an_unreadable_cookie_neither_skips_the_check_nor_prevents_the_format(bkctl, conf):
