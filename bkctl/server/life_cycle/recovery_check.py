@@ -38,14 +38,19 @@ class RecoveryCheck:
         self._waiting: dict[LedgerId, list[Completion]] = {}
         self._errors: dict[LedgerId, str] = {}
 
-    def begin(self, ledger: LedgerDescriptor, identity: bytes, *, is_first_read: bool) -> None:
-        """Start the check for a recovery's first read, or repeat one that has failed."""
-        ledger_id = LedgerId(ledger.ledger_id)
-        is_due = ledger_id in self._errors or (is_first_read and _may_be_another(ledger, identity))
+    def begin(self, ledger: LedgerDescriptor, identity: bytes, *, reads_last: bool) -> None:
+        """Start the check for a recovery's first read, or repeat one that has failed.
+
+        A recovery begins by reading the last entry. Another read fences only if that request was lost, and it
+        waits only briefly, so that stored entries stay available without the store.
+        """
+        ledger_id, has_failed = LedgerId(ledger.ledger_id), ledger.ledger_id in self._errors
+        is_due = has_failed or ((reads_last or not ledger.fenced) and _may_be_another(ledger, identity))
         if is_due and ledger_id not in self._waiting:
             self._waiting[ledger_id] = []
+            on_overdue = self._drop_if_abandoned if reads_last or has_failed else self._skip
             self._lookup.request(
-                ledger_id, partial(self._on_found, ledger_id), partial(self._drop_if_abandoned, ledger_id)
+                ledger_id, partial(self._on_found, ledger_id), partial(on_overdue, ledger_id)
             )
 
     def when_checked(self, ledger_id: LedgerId, then: Completion) -> None:
@@ -58,6 +63,10 @@ class RecoveryCheck:
     def _on_found(self, ledger_id: LedgerId, found: Found) -> None:
         self._on_metadata(ledger_id, found)
         self._successions.admit(Request.FENCE, ledger_id, found, partial(self._finish, ledger_id))
+
+    def _skip(self, ledger_id: LedgerId, _waited_s: float) -> bool:
+        self._finish(ledger_id, None)
+        return True
 
     def _drop_if_abandoned(self, ledger_id: LedgerId, waited_s: float) -> bool:
         if waited_s < ABANDONED_S:

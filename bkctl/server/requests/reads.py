@@ -195,7 +195,7 @@ class ReadProcessor:
         if self._recoveries is None or ledger is None:
             bookie.fence(ledger_id, master_key, partial(check_entry, None))
             return
-        self._recoveries.begin(ledger, identity, is_first_read=entry_id == LAST_ENTRY or not ledger.fenced)
+        self._recoveries.begin(ledger, identity, reads_last=entry_id == LAST_ENTRY)
         bookie.fence(
             ledger_id, master_key, partial(self._recoveries.when_checked, LedgerId(ledger_id), check_entry)
         )
