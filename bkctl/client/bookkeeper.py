@@ -15,7 +15,7 @@ import random
 import secrets
 from collections.abc import Awaitable, Callable, Collection, Mapping
 from contextlib import AbstractContextManager, nullcontext
-from functools import cached_property, partial
+from functools import partial
 from types import TracebackType
 from typing import TYPE_CHECKING, Self, TypedDict, TypeVar, Unpack
 from weakref import WeakSet
@@ -135,6 +135,7 @@ class BookKeeper:
         self._writers: WeakSet[LedgerWriter] = WeakSet()
         self._readers: WeakSet[LedgerReader] = WeakSet()
         self._recoveries: dict[LedgerId, asyncio.Task[RecoveryReport]] = {}
+        self._reused_ids: ReusedIds | None = None
         self._closed = False
 
     @classmethod
@@ -332,12 +333,15 @@ class BookKeeper:
         self._writers.add(writer)
         return writer
 
-    @cached_property
+    @property
     def reused_ids(self) -> "ReusedIds":
         """Prepares the ledger ids that the caller chooses. Most clients never need it."""
         from bkctl.client.reused_id import ReusedIds
 
-        return ReusedIds(self.metadata, self.pool, self._choose_ensemble, self.settings.store_patience_ms)
+        if self._reused_ids is None:
+            timeout_ms = self.settings.store_patience_ms
+            self._reused_ids = ReusedIds(self.metadata, self.pool, self._choose_ensemble, timeout_ms)
+        return self._reused_ids
 
     async def _choose_ensemble(
         self,

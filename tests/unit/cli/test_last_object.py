@@ -14,8 +14,8 @@ from tests.unit.inspection.scripted_cluster import scripted_cluster
 
 # An argument with any other placeholder is expected to name a ledger, a stream or a bookie.
 OTHER_ARGUMENTS = {
-    "", "A", "B", "BACKUP", "CODE", "COMMAND", "DIR", "DIRECTORY", "DURATION", "FILE", "HOST", "JOURNAL",
-    "KEY", "LATER", "LOG", "NAME", "NAMESPACE", "PATH", "RACK", "RUN", "TARGET", "TOPIC", "URI",
+    "", "A", "B", "BACKUP", "CODE", "COMMAND", "DIR", "DIRECTORY", "DURATION", "FILE", "HOST", "INSTANCE",
+    "JOURNAL", "KEY", "LATER", "LOG", "NAME", "NAMESPACE", "PATH", "RACK", "RUN", "TARGET", "TOPIC", "URI",
 }  # fmt: skip
 
 

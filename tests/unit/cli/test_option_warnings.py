@@ -56,7 +56,14 @@ def test_a_global_option_is_in_the_help_or_causes_a_warning(warnings_of):
         for option in accepted.intersection(map(name_of, SHARED_OPTIONS)) - shown - effective:
             if f"warning: {option} has no effect" not in warnings_of(name, option):
                 silent.add(f"{name} {option}")
-    assert silent == {"cluster up --context", "repl --color", "repl --output", "repl --timeout", "repl --yes"}
+    assert silent == {
+        "cluster up --context",
+        "context add --read-only",  # it means --protect
+        "repl --color",
+        "repl --output",
+        "repl --timeout",
+        "repl --yes",
+    }
 
 
 def test_an_own_option_does_not_cause_the_warning_of_a_global_one(warnings_of):

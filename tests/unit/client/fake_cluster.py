@@ -216,7 +216,10 @@ class FakeChannel:
 
     async def id_state(self, ledger_id: int, *, free: bool) -> IdState:
         await self._reached()
-        return IdState.STORED if self._bookie.ledgers.get(ledger_id) else IdState.UNUSED
+        if free:
+            self._bookie.ledgers.pop(ledger_id, None)
+            return IdState.REMOVED
+        return IdState.REMOVABLE if self._bookie.ledgers.get(ledger_id) else IdState.UNUSED
 
     async def list_entries(self, ledger_id: int, identity: bytes | None = None) -> Availability:
         await self._reached()

@@ -3,6 +3,7 @@
 from contextlib import nullcontext
 from typing import TYPE_CHECKING, Annotated, Any
 
+import click
 import typer
 
 from bkctl.cli.commands.gc.space import describe_result, show_status
@@ -11,7 +12,6 @@ from bkctl.cli.context import metadata_uri, metadata_uri_to_change
 from bkctl.cli.description import emit_sentences, emit_status
 from bkctl.cli.event_loop import run as run_coroutine
 from bkctl.cli.exit_codes import ExitCode
-from bkctl.cli.option_warnings import given_options
 from bkctl.cli.options import is_dry_run
 from bkctl.cli.progress import progress
 from bkctl.cli.render import Column
@@ -80,7 +80,8 @@ _DELETION_COLUMNS = [Column("deletions_paused"), Column("changed")]
 
 
 def _pause_columns() -> list[Column]:
-    return _DELETION_COLUMNS if "--deletions" in given_options() else _COLUMNS
+    context = click.get_current_context(silent=True)
+    return _DELETION_COLUMNS if context is not None and context.params.get("deletions") else _COLUMNS
 
 
 @Traits(watch=True, columns=lambda: _COLUMNS)

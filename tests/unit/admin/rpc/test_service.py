@@ -222,9 +222,9 @@ async def test_a_garbage_collection_is_started_once_and_reported(tmp_path: Path)
         go_on = asyncio.Event()
         delete = server.collector._shared.ledgers.delete_missing
 
-        async def slowly() -> None:
+        async def slowly(*, ends_grace: bool) -> None:
             await go_on.wait()
-            await delete()
+            await delete(ends_grace=ends_grace)
 
         server.collector._shared.ledgers.delete_missing = slowly  # type: ignore[method-assign]
         status = await client.gc_status()
