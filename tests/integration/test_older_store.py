@@ -13,7 +13,7 @@ import pytest
 
 from bkctl.client.bookkeeper import BookKeeper
 from bkctl.errors import BookieExitCode
-from bkctl.types import LedgerId
+from bkctl.types import DigestType, LedgerId, LedgerMetadata, Segment
 from tests.support.bookie_process import BookieProcess, bkctl, bookies
 from tests.support.polling import eventually
 from tests.support.zookeeper_server import ZooKeeperServer
@@ -47,6 +47,15 @@ async def write(uri: str, payloads: list[bytes], size: int) -> LedgerId:
 async def recovered(uri: str, ledger_id: LedgerId) -> list[bytes]:
     async with await BookKeeper.connect(uri) as client:
         return [entry.payload async for entry in (await client.open_ledger(ledger_id)).entries()]
+
+
+async def create_unchecked(uri: str, ledger_id: int) -> None:
+    """Create a ledger without a request to its bookie, as the Java client does."""
+    metadata = LedgerMetadata(
+        1, 1, 1, (Segment(0, ("bookie-1",)),), digest_type=DigestType.CRC32C, password=b""
+    )
+    async with await BookKeeper.connect(uri) as client:
+        await client.metadata.ledgers.create(metadata, ledger_id, creator_token=1)
 
 
 @pytest.mark.parametrize(
@@ -83,7 +92,8 @@ def test_a_bookie_refuses_an_older_store_until_an_operator_accepts_it(tmp_path: 
         assert (status["deleted_ledgers"], status["retained_ledgers"]) == (0, 2)
         assert done(uri, "gc", "release", "--all", "--dry-run")["items"][0]["ledger_ids"] == lost
         assert b"warning" not in bkctl("gc", "release", "--all", "--dry-run", "-u", uri).stderr
-        done(uri, "ledger", "create", "--id", "1", "-E", "1")
+        assert b"must keep its entries" in bkctl("ledger", "create", "--id", "1", "-u", uri).stderr
+        asyncio.run(create_unchecked(uri, 1))
         assert b"existing ledgers: 1\n" in bkctl("gc", "release", "--all", "--dry-run", "-u", uri).stderr
         assert b"ledgers 0-1," in bkctl("gc", "release", "--all", "--yes", "-u", uri).stderr
         assert done(uri, "gc", "release", "--all", "--confirm", "2")["items"][0]["released"]

@@ -40,7 +40,8 @@ LISTS = {
     "log show orders": "segment ledger_id records",
     "cluster status": "ledgers open",
     "cluster df --sort name": "name bookies",
-    "cluster wait-healthy --code BOOKIE_LOST": "code subject",
+    # The wait can end before the scan that finds this problem.
+    "cluster wait-healthy --code BOOKIE_LOST --filter code!=LEDGERS_SINGLE_REPLICA": "code subject",
     "health --filter code~LEDGERS": "code count",
     "health --codes": "code severity",
     "top --once": "state",
