@@ -44,7 +44,7 @@ class FenceLookup:
 
     def waits_briefly(self, ledger_id: LedgerId) -> bool:
         """Return whether the ledger gets its verdict even if the store does not respond."""
-        return self._fences.suffice_for(ledger_id)
+        return self._fences.suffice_for(ledger_id) and not self._successions().needs_metadata(ledger_id)
 
     def _on_found(self, ledger_id: LedgerId, then: VerdictCallback, found: Found) -> None:
         verdict = self._verdict(ledger_id, found)

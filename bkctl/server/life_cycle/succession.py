@@ -99,6 +99,10 @@ class Successions:
         if not may_have_entries_of(identity, stored.identity, added_ms):
             raise NoSuchEntryError(f"this bookie has another ledger with the id {stored.ledger_id}")
 
+    def needs_metadata(self, ledger_id: LedgerId) -> bool:
+        """Return whether a first add must wait for the store, because a deleted ledger had its id."""
+        return self._bookie.life_cycles.outcome(Request.ADD, ledger_id) is Outcome.PURGE
+
     def admit(self, request: Request, ledger_id: LedgerId, found: Found, then: Completion) -> None:
         """Call `then` once an add or a fence cannot meet an earlier ledger. That is usually at once."""
         if isinstance(found, LedgerMetadata) and self._has_predecessor(request, ledger_id, found):

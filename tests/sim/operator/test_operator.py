@@ -59,6 +59,7 @@ def test_no_invariant_breaks(profile, seed):
         pytest.param(1266, "reused ids", id="a possible leftover is not stored"),
         pytest.param(1389, "reused ids", id="the earlier writer continues after its leftovers"),
         pytest.param(1448, "reused ids", id="a new writer adds during the final check of a deletion"),
+        pytest.param(4366, "reused ids", id="both writers add while the bookies cannot read the store"),
     ],
 )
 def test_no_invariant_breaks_in_a_rare_case(seed, profile):
