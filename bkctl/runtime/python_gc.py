@@ -6,6 +6,8 @@ objects with `gc.freeze()`. Reference counting still frees frozen objects.
 
 import gc
 from collections import deque
+from collections.abc import Iterator
+from itertools import chain, compress
 from typing import Any
 
 MANY_OBJECTS = 5_000  # scanning this many takes 1 or 2 ms
@@ -26,12 +28,26 @@ def freeze_long_lived_objects() -> None:
 
 
 def _searched(phase: str, found: dict[str, int]) -> None:
-    if phase == "stop" and found["generation"] == 2:
-        stayed = gc.get_objects(2)
-        if len(stayed) >= MANY_OBJECTS or _references(stayed) >= _MANY_REFERENCES:
-            gc.freeze()
+    if phase != "stop" or found["generation"] != 2:
+        return
+    if sum(map(len, _list_survivors())) >= MANY_OBJECTS or _count_references() >= _MANY_REFERENCES:
+        gc.freeze()
 
 
-def _references(objects: list[Any]) -> int:
+def _list_survivors() -> Iterator[list[Any]]:
+    """Return an iterator that creates the list of the oldest generation. Consume it in one built-in call.
+
+    The list may refer to a tuple that another thread is still building, and that thread would then get a
+    SystemError. No Python code may therefore run while the list exists, because that can release the GIL.
+    """
+    return map(gc.get_objects, [2])
+
+
+def _count_references() -> int:
     """Estimate the number of references, because listing them would take as long as a collection."""
-    return sum([len(each) for each in objects if type(each) in _CONTAINERS])
+
+    def survivors() -> Iterator[Any]:
+        return chain.from_iterable(_list_survivors())
+
+    # A variable would keep the second iterator alive, and its list with it.
+    return sum(map(len, compress(survivors(), map(_CONTAINERS.__contains__, map(type, survivors())))))

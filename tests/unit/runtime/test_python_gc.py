@@ -1,6 +1,8 @@
 """Objects that stay are searched for garbage once."""
 
 import gc
+import subprocess
+import sys
 from collections.abc import Iterator
 
 import pytest
@@ -47,3 +49,24 @@ def test_a_search_passes_over_a_few_objects_that_refer_to_many() -> None:
         each.extend(range(6_000))
     gc.collect()
     assert _searched(few) == 0
+
+
+def test_no_other_thread_can_see_a_reference_of_the_callback():
+    """CPython fails to finish `tuple(generator)` if anything else refers to the unfinished tuple."""
+    program = """
+import gc, sys
+from bkctl.runtime.python_gc import freeze_long_lived_objects
+freeze_long_lived_objects()
+watched, counts = ([],), set()
+
+def trace(frame, event, argument):
+    frame.f_trace_opcodes = True
+    counts.add(sys.getrefcount(watched))
+    return trace
+
+sys.settrace(trace)
+gc.collect()
+sys.settrace(None)
+print(len(counts))
+"""
+    assert subprocess.check_output([sys.executable, "-c", program], text=True) == "1\n"
