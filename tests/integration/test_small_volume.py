@@ -21,7 +21,7 @@ pytestmark = [pytest.mark.long, pytest.mark.timeout(1800)]
 
 VOLUME_MIB = 1024
 VOLUME_BYTES = VOLUME_MIB << 20
-LIVE_SHARE = 0.65
+LIVE_SHARE = 0.70
 BYTES_PER_S = 64 << 20
 KILLS_AT = 1.5, 3.2, 3.3, 5.7, 8.1  # in volumes written
 TIMEOUTS = {"add_timeout_ms": 60_000, "read_timeout_ms": 60_000}  # allow for a busy machine
