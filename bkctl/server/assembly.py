@@ -8,24 +8,24 @@ from bkctl.config.bookie import BookieSettings, is_set, scrub_window
 from bkctl.formats.bookie_identity import BookieIdentity
 from bkctl.formats.ledger_identity import provisional_identity
 from bkctl.runtime.rate_limiter import RateLimiter
+from bkctl.server.admission.denial_check import DenialCheck
+from bkctl.server.admission.fence_check import FenceCheck
+from bkctl.server.admission.fence_lookup import FenceLookup
+from bkctl.server.admission.overwrite_lookup import OverwriteLookup
 from bkctl.server.bookie import Bookie
 from bkctl.server.component import BookieView
-from bkctl.server.denial_check import DenialCheck
 from bkctl.server.directories.directory_set import DirectorySet
 from bkctl.server.directories.isolation import FailureIsolation
 from bkctl.server.directories.markers import ReplicaMarkers
 from bkctl.server.disk_monitor import DirectoryReport
-from bkctl.server.fence_check import FenceCheck
-from bkctl.server.fence_lookup import FenceLookup
 from bkctl.server.gc.collector import GarbageCollector
 from bkctl.server.gc.index_compaction import IndexCompaction
 from bkctl.server.gc.ledgers import GarbageLedgerFinder, GcRateLimits
 from bkctl.server.gc.replica_check import ListingPeers
 from bkctl.server.integrity.check import IntegrityCheck
-from bkctl.server.ledger_identifier import LedgerIdentifier
+from bkctl.server.life_cycle.ledger_identifier import LedgerIdentifier
 from bkctl.server.life_cycle.recovery_check import RecoveryCheck
 from bkctl.server.life_cycle.succession import Successions
-from bkctl.server.overwrite_lookup import OverwriteLookup
 from bkctl.server.phases import BookieContext, OpenDisks
 from bkctl.server.requests.add_coalescer import AddCoalescer, coalescing_interval_s
 from bkctl.server.requests.auth_setup import AuthSetup, Credentials

@@ -40,16 +40,16 @@ from bkctl.formats.ledger_identity import is_same, updated_identity
 from bkctl.formats.recovery_adds import RecoveryAdds
 from bkctl.formats.request_v2 import HIGH_PRIORITY, RECOVERY_ADD
 from bkctl.formats.result_code import ResultCode, code_of_error
-from bkctl.server.backpressure import Backpressure, Pausable
-from bkctl.server.fence_check import ACCEPT_ALL, FenceCheck
+from bkctl.server.admission.backpressure import Backpressure, Pausable
+from bkctl.server.admission.fence_check import ACCEPT_ALL, FenceCheck
+from bkctl.server.admission.overwrite_check import HeldAdd, Lookup, OverwriteCheck
+from bkctl.server.admission.redundant_adds import RedundantAdds
+from bkctl.server.admission.unknown_ledgers import UnknownLedgerLimiter
 from bkctl.server.gc.removals import Removals
 from bkctl.server.lac_waiters import LacWaiters
 from bkctl.server.life_cycle.table import Request
 from bkctl.server.life_cycle.tracker import LifeCycles, RemovalHistory
-from bkctl.server.overwrite_check import HeldAdd, Lookup, OverwriteCheck
-from bkctl.server.redundant_adds import RedundantAdds
 from bkctl.server.statistics import BookieStatistics
-from bkctl.server.unknown_ledgers import UnknownLedgerLimiter
 from bkctl.storage.directory_storage import DirectoryStorage, LedgerDescriptor
 from bkctl.storage.journal.writer import Journal
 from bkctl.storage.ledger_storage import LedgerStorage

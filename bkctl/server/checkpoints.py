@@ -12,7 +12,7 @@ from bkctl.errors import CorruptDataError
 from bkctl.server.bookie import Bookie
 from bkctl.server.directories.isolation import FailureIsolation
 from bkctl.server.directories.labels import LabelWriter
-from bkctl.server.ledger_identifier import LedgerIdentifier
+from bkctl.server.life_cycle.ledger_identifier import LedgerIdentifier
 from bkctl.server.mode import BookieMode
 from bkctl.storage.checkpoint import Checkpointer
 from bkctl.storage.fs import NO_SPACE

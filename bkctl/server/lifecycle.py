@@ -36,6 +36,10 @@ from bkctl.metadata.store import MetadataStore
 from bkctl.runtime import running_time
 from bkctl.runtime.timestamps import now_ms
 from bkctl.server import assembly
+from bkctl.server.admission.fence_lookup import FenceLookup
+from bkctl.server.admission.known_fences import KnownFences
+from bkctl.server.admission.overwrite_lookup import OverwriteLookup
+from bkctl.server.admission.startup_scan import StartupScan
 from bkctl.server.bookie import Token
 from bkctl.server.checkpoints import CheckpointSchedule
 from bkctl.server.component import BookieView, Component
@@ -48,16 +52,13 @@ from bkctl.server.disk_monitor import DirectoryState
 from bkctl.server.disk_watchdog import DiskWatchdog
 from bkctl.server.environment import Environment, Port
 from bkctl.server.fd_limit import warn_if_limit_is_low
-from bkctl.server.fence_lookup import FenceLookup
 from bkctl.server.gc.replica_check import ListingPeers
 from bkctl.server.identity import bookie_address, bookie_id_of
 from bkctl.server.integrity.unclean_shutdown import clear_dirty
 from bkctl.server.journal_callbacks import JournalCallbacks
-from bkctl.server.known_fences import KnownFences
-from bkctl.server.ledger_identifier import LedgerIdentifier
+from bkctl.server.life_cycle.ledger_identifier import LedgerIdentifier
 from bkctl.server.life_cycle.succession import Successions
 from bkctl.server.mode import BookieMode
-from bkctl.server.overwrite_lookup import OverwriteLookup
 from bkctl.server.phases import (
     BookieContext,
     OpenDisks,
@@ -71,7 +72,6 @@ from bkctl.server.replay import ReplayCallback, ReplayLog
 from bkctl.server.requests.auth_setup import Credentials
 from bkctl.server.rollback.retained import RetainedLedgers
 from bkctl.server.scrub.service import Scrubber
-from bkctl.server.startup_scan import StartupScan
 from bkctl.server.state_publisher import StatePublisher
 from bkctl.server.tasks import BookieTasks
 from bkctl.storage.checkpoint import Checkpointer

@@ -155,7 +155,7 @@ class DirectoryStorage(LedgerStates["DirectoryStorage"]):
         accepts_adds: False while the directory is full or is going offline. Its ledgers cannot move to
             another directory.
         accepts_recovery_adds: Likewise for recovery adds, which need less free space.
-        confirms_recovery_adds: Whether it acknowledges those that need no space; see `server.redundant_adds`.
+        confirms_recovery_adds: Whether it acknowledges those that need no space; see `redundant_adds`.
         unresponsive: Whether a flush or a short call has made no progress for some seconds, or the directory
             is stuck.
         rejects_when_full: Whether a full write cache rejects adds instead of pausing their connections,

@@ -23,14 +23,14 @@ class Descriptor(LedgerState, Generic[Directory]):
 
     Attributes:
         explicit_lac: The explicit LAC packet, as the client sent it.
-        identity: See `server.ledger_identifier`; None or provisional until the metadata has been read.
+        identity: See `server.life_cycle.ledger_identifier`; None or provisional until the metadata is read.
         limbo: Whether the bookie may have lost data of the ledger; see `formats.index.LedgerData`.
         key_journaled: Whether the master key is in the journal or the index.
         max_lac: The highest LAC received; None until it is loaded, and -1 if there is none.
         initial_entry_id: No entry above both this and `flushed_entry_id` is indexed; None until it is known.
         highest_entry_id: No entry above this is stored. Without `initial_entry_id`, it is the largest id.
         leftovers: The ids of the entries that may belong to an earlier ledger with this id.
-        watched: Whether `server.overwrite_check` must see who adds to the ledger.
+        watched: Whether `server.admission.overwrite_check` must see who adds to the ledger.
         added_ns: The monotonic time of the last add, or 0 if there was none since the state was loaded.
         writer: The connection whose add was last checked against the metadata, if any.
     """
@@ -56,7 +56,7 @@ class Descriptor(LedgerState, Generic[Directory]):
         self.key_journaled = False
         self.max_lac = None
         self.flushed_entry_id = -1  # the highest entry id flushed since startup
-        self.writer_checked = False  # if True, all normal adds are accepted; see server.fence_check
+        self.writer_checked = False  # if True, all normal adds are accepted; see server.admission.fence_check
         self.initial_entry_id: int | None = None
         self.highest_entry_id = _ENTRY_ID_MAX
         self.leftovers = data.leftovers

@@ -38,7 +38,7 @@ class LedgerStates(Generic[Directory]):
     Attributes:
         deletions: The number of durable deletions.
         in_question: The ledgers whose entries may not fit their identity. Flushes and first adds put them
-            there, and `server.ledger_identifier` removes them.
+            there, and `server.life_cycle.ledger_identifier` removes them.
     """
 
     def __init__(self, index: LedgersIndex) -> None:

@@ -25,8 +25,7 @@ from bkctl.formats.request_v2 import RECOVERY_ADD, frames_in
 from bkctl.formats.result_code import error_from_rc
 from bkctl.quorum.lac import NEGATIVE
 from bkctl.quorum.pending import entries_in
-from bkctl.server.bookie import Bookie
-from bkctl.server.fence_check import (
+from bkctl.server.admission.fence_check import (
     ACCEPT_ALL,
     AddVerdict,
     FenceCheck,
@@ -34,8 +33,9 @@ from bkctl.server.fence_check import (
     VerdictCallback,
     decide_verdict,
 )
+from bkctl.server.admission.known_fences import KnownFences, OldLedgers
+from bkctl.server.bookie import Bookie
 from bkctl.server.integrity.preboot_check import LossAction, apply_loss_action, loss_action_for
-from bkctl.server.known_fences import KnownFences, OldLedgers
 from bkctl.server.requests.missing_entry import check_not_limbo, missing_entry_error
 from bkctl.server.requests.reads import LAST_ENTRY, ReadProcessor
 from bkctl.server.requests.v2 import RequestProcessor

@@ -29,8 +29,8 @@ from bkctl.quorum.pending import PendingAdds
 from bkctl.quorum.reads import RecoveryRead
 from bkctl.quorum.recovery import LedgerRecovery
 from bkctl.quorum.schedule import RoundRobinSchedule
+from bkctl.server.admission.fence_check import ACCEPT_ALL, FenceCheck
 from bkctl.server.bookie import Bookie
-from bkctl.server.fence_check import ACCEPT_ALL, FenceCheck
 from bkctl.server.integrity.preboot_check import LossAction
 from bkctl.storage.tombstones import Tombstones
 from bkctl.types import EntryId, MetadataState, Versioned

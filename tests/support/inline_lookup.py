@@ -1,7 +1,7 @@
 """The I/O of the overwrite check, for bookies without threads and without a store guard."""
 
 from bkctl.errors import CorruptDataError, WriteError
-from bkctl.server.overwrite_check import CurrentLedger
+from bkctl.server.admission.overwrite_check import CurrentLedger
 
 
 class InlineLookup:

@@ -12,10 +12,10 @@ from functools import partial
 from bkctl.errors import BookKeeperError, DataUnknownError, TooManyRequestsError
 from bkctl.formats.ledger_identity import is_from_metadata, is_reuse, is_well_formed
 from bkctl.metadata.store import MetadataStore
-from bkctl.server.denial_check import ABANDONED_S
+from bkctl.server.admission.denial_check import ABANDONED_S
+from bkctl.server.admission.metadata_lookup import Found, MetadataLookup
 from bkctl.server.life_cycle.succession import Completion, Successions
 from bkctl.server.life_cycle.table import Request
-from bkctl.server.metadata_lookup import Found, MetadataLookup
 from bkctl.server.tasks import Spawn
 from bkctl.storage.directory_storage import LedgerDescriptor
 from bkctl.types import LedgerId, LedgerMetadata, MetadataState

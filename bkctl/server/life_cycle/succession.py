@@ -29,11 +29,11 @@ from bkctl.errors import (
 )
 from bkctl.formats.ledger_identity import identity_of
 from bkctl.metadata.deletion_pause import are_deletions_paused
+from bkctl.server.admission.metadata_lookup import Found
 from bkctl.server.bookie import Bookie
 from bkctl.server.gc.removals import Removal
 from bkctl.server.life_cycle.ownership import Owner, find_owner, may_have_entries_of
 from bkctl.server.life_cycle.table import Outcome, Request, Stage, decide
-from bkctl.server.metadata_lookup import Found
 from bkctl.server.rollback.deletions import Deletions
 from bkctl.server.rollback.store_check import OlderStoreError
 from bkctl.server.tasks import Spawn

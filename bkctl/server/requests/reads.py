@@ -27,8 +27,8 @@ from bkctl.formats.availability import encode_ids
 from bkctl.formats.entry import HEADER as ENTRY_HEADER
 from bkctl.formats.index import ENTRY_KEY_BYTES
 from bkctl.formats.record_scan import has_crc
+from bkctl.server.admission.denial_check import DenialCallback, DenialCheck
 from bkctl.server.bookie import Bookie, Peer
-from bkctl.server.denial_check import DenialCallback, DenialCheck
 from bkctl.server.life_cycle.recovery_check import RecoveryCheck
 from bkctl.server.life_cycle.succession import Completion
 from bkctl.server.life_cycle.table import Request

@@ -19,8 +19,8 @@ from bkctl.formats.entry import HEADER_BYTES, LAC_HEADER
 from bkctl.formats.frame import LENGTH, LENGTH_BYTES, V3_FIRST_BYTE
 from bkctl.formats.request_v3 import decode_request as decode_v3_request
 from bkctl.formats.result_code import code_of_error
+from bkctl.server.admission.fence_check import FenceCheckPendingError
 from bkctl.server.bookie import Bookie
-from bkctl.server.fence_check import FenceCheckPendingError
 from bkctl.server.requests.batch_reads import BatchReads
 from bkctl.server.requests.plain_reads import PlainReads
 from bkctl.server.requests.read_errors import v2_rc

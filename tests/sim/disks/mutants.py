@@ -9,6 +9,7 @@ from bkctl.errors import CorruptDataError
 from bkctl.formats.directory_label import PublishedLabels
 from bkctl.formats.ledger_identity import ANY_NODE
 from bkctl.metadata.generations import Generations
+from bkctl.server.admission.overwrite_check import OverwriteCheck
 from bkctl.server.directories import join, reused_ids, startup, verdict
 from bkctl.server.directories.directory_set import DirectorySet
 from bkctl.server.directories.labels import LabelWriter
@@ -17,7 +18,6 @@ from bkctl.server.directories.reused_ids import StoreClock
 from bkctl.server.integrity.preboot_check import LossAction, PreBootCheck
 from bkctl.server.life_cycle import tracker
 from bkctl.server.life_cycle.table import Stage, decide
-from bkctl.server.overwrite_check import OverwriteCheck
 from bkctl.server.scrub.directory import DirectoryScrubber
 from bkctl.storage.checkpoint import Checkpointer
 from bkctl.storage.gc.compaction import Compactor, _append

@@ -22,11 +22,11 @@ from bkctl.operations.bookies.stop_evidence import StopEvidence
 from bkctl.operations.metadata import steps
 from bkctl.quorum.failed_bookies import FailedBookies
 from bkctl.replicas.checker import LedgerChecker
+from bkctl.server.admission.known_fences import KnownFences
 from bkctl.server.gc import ledgers as gc_ledgers
 from bkctl.server.gc import shortage
 from bkctl.server.gc.removals import GracePeriods
 from bkctl.server.gc.replica_check import ReplicaCheck
-from bkctl.server.known_fences import KnownFences
 from bkctl.server.life_cycle import succession
 from bkctl.server.life_cycle.ownership import Owner
 from bkctl.server.life_cycle.tracker import LifeCycles

@@ -22,7 +22,7 @@ from bkctl.formats.ledger_identity import is_from_metadata
 from bkctl.formats.result_code import ResultCode
 from bkctl.server import phases
 from bkctl.server.directories import labels
-from bkctl.server.ledger_identifier import LedgerIdentifier
+from bkctl.server.life_cycle.ledger_identifier import LedgerIdentifier
 from bkctl.server.store_guard import StoreGuard
 from bkctl.storage.directory_label import UnexpectedLabelError, read_label
 from tests.support.embedded_bookie import (

@@ -17,7 +17,7 @@ from bkctl.operations.bookies.accept_loss import plan_loss_acceptance
 from bkctl.runtime.timestamps import now_ms
 from bkctl.server.directories import reused_ids
 from bkctl.server.directories.retention import JournalRetention
-from bkctl.server.ledger_identifier import LedgerIdentifier
+from bkctl.server.life_cycle.ledger_identifier import LedgerIdentifier
 from bkctl.storage.directory_record import read_copy
 from bkctl.storage.disk_executor import DiskExecutor
 from bkctl.storage.retained_journals import list_retained

@@ -9,7 +9,7 @@ import pytest
 
 from bkctl.formats.ledger_identity import identity_of
 from bkctl.runtime.timestamps import now_ms
-from bkctl.server.ledger_identifier import LedgerIdentifier
+from bkctl.server.life_cycle.ledger_identifier import LedgerIdentifier
 from bkctl.storage.retained_journals import list_identities
 from bkctl.types import DigestType, LedgerMetadata, Segment
 from tests.support.embedded_bookie import Wire, add, entry, read

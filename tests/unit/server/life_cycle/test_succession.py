@@ -14,7 +14,7 @@ from bkctl.formats.ledger_identity import identity_of
 from bkctl.formats.pb import wire_pb2 as pb
 from bkctl.metadata.deletion_pause import set_deletions_paused
 from bkctl.runtime.timestamps import now_ms
-from bkctl.server.denial_check import ABANDONED_S
+from bkctl.server.admission.denial_check import ABANDONED_S
 from bkctl.types import MetadataState
 from bkctl.wire.events import IdState
 from tests.support.embedded_bookie import KEY, Wire, fence, read

@@ -17,7 +17,7 @@ from bkctl.formats import request_v2 as v2
 from bkctl.formats.frame import pack_frame
 from bkctl.formats.pb import wire_pb2 as pb
 from bkctl.formats.result_code import ResultCode
-from bkctl.server import unknown_ledgers
+from bkctl.server.admission import unknown_ledgers
 from bkctl.server.lifecycle import BookieServer
 from bkctl.server.requests.connection_memory import ConnectionLimits, ConnectionMemory
 from bkctl.server.requests.memory_limiter import REQUEST_HEADROOM_BYTES, MemoryLimiter

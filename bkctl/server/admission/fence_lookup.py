@@ -10,11 +10,11 @@ from functools import partial
 
 from bkctl.errors import IncorrectParameterError, NoSuchLedgerOnMetadataServerError, WriteError
 from bkctl.metadata.store import MetadataStore
-from bkctl.server.fence_check import ACCEPT_ALL, AddVerdict, VerdictCallback, decide_verdict
-from bkctl.server.known_fences import KnownFences
+from bkctl.server.admission.fence_check import ACCEPT_ALL, AddVerdict, VerdictCallback, decide_verdict
+from bkctl.server.admission.known_fences import KnownFences
+from bkctl.server.admission.metadata_lookup import Found, MetadataLookup
 from bkctl.server.life_cycle.succession import Successions
 from bkctl.server.life_cycle.table import Request
-from bkctl.server.metadata_lookup import Found, MetadataLookup
 from bkctl.server.tasks import Spawn
 from bkctl.types import BookieId, LedgerId, LedgerMetadata
 

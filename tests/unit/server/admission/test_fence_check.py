@@ -23,7 +23,7 @@ from bkctl.formats.pb import wire_pb2 as pb
 from bkctl.formats.result_code import ResultCode
 from bkctl.metadata.drivers.memory import MemoryStore
 from bkctl.metadata.store import MetadataStore
-from bkctl.server.fence_check import (
+from bkctl.server.admission.fence_check import (
     ACCEPT_ALL,
     AddVerdict,
     FenceCheck,

@@ -11,8 +11,8 @@ from bkctl.formats.entry import Digester, read_header
 from bkctl.formats.entry_versions import is_version_of
 from bkctl.quorum.schedule import RoundRobinSchedule
 from bkctl.runtime import running_time
+from bkctl.server.admission.overwrite_check import CurrentLedger, confirmations_needed
 from bkctl.server.integrity.check import Peers
-from bkctl.server.overwrite_check import CurrentLedger, confirmations_needed
 from bkctl.server.store_guard import StoreGuard
 from bkctl.server.tasks import Spawn
 from bkctl.storage.directory_storage import DirectoryStorage

@@ -15,8 +15,8 @@ from bkctl.errors import MetadataUnreachableError
 from bkctl.formats import request_v2 as v2
 from bkctl.formats.result_code import ResultCode
 from bkctl.metadata.drivers.memory import MemoryStore
+from bkctl.server.admission.overwrite_lookup import OverwriteLookup
 from bkctl.server.gc.removals import Removal
-from bkctl.server.overwrite_lookup import OverwriteLookup
 from bkctl.storage.entry_log import EntryLogReader
 from bkctl.storage.index import LocationsIndex
 from bkctl.types import DigestType

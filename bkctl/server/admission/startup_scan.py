@@ -18,7 +18,7 @@ from bkctl.metadata.store import MetadataStore
 from bkctl.runtime.batches import batched
 from bkctl.runtime.rate_limiter import RateLimiter
 from bkctl.runtime.text import count_of
-from bkctl.server.known_fences import KnownFences, OldLedgers
+from bkctl.server.admission.known_fences import KnownFences, OldLedgers
 from bkctl.types import LedgerId, LedgerMetadata
 
 log = logging.getLogger(__name__)

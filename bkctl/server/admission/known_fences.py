@@ -22,7 +22,7 @@ from array import array
 from bisect import bisect_right
 from collections.abc import Iterable
 
-from bkctl.server.fence_check import accepts_writer
+from bkctl.server.admission.fence_check import accepts_writer
 from bkctl.storage.ledger_storage import LedgerStorage
 from bkctl.types import BookieId, LedgerId, LedgerMetadata
 

@@ -10,7 +10,7 @@ import pytest
 from bkctl.formats import request_v2 as v2
 from bkctl.formats.pb import wire_pb2 as pb
 from bkctl.formats.result_code import ResultCode
-from bkctl.server.denial_check import ABANDONED_S, is_named_for
+from bkctl.server.admission.denial_check import ABANDONED_S, is_named_for
 from bkctl.server.life_cycle import tracker
 from bkctl.server.requests.connection import Connection
 from bkctl.types import LedgerMetadata, MetadataState, Segment

@@ -15,9 +15,9 @@ from functools import partial
 from bkctl.errors import WriteError
 from bkctl.formats.entry import Digester
 from bkctl.formats.entry_versions import is_intact_version_of
+from bkctl.server.admission.overwrite_check import ADD_OVERHEAD_BYTES, CurrentLedger, Lookup, is_in_service
 from bkctl.server.life_cycle.table import Outcome, Request
 from bkctl.server.life_cycle.tracker import LifeCycles
-from bkctl.server.overwrite_check import ADD_OVERHEAD_BYTES, CurrentLedger, Lookup, is_in_service
 from bkctl.storage.directory_storage import LedgerDescriptor
 from bkctl.types import LedgerId
 

@@ -7,9 +7,9 @@ import pytest
 
 from bkctl.errors import MetadataAccessError, MetadataUnreachableError
 from bkctl.metadata.drivers.memory import MemoryStore
-from bkctl.server import startup_scan
-from bkctl.server.known_fences import KnownFences
-from bkctl.server.startup_scan import StartupScan
+from bkctl.server.admission import startup_scan
+from bkctl.server.admission.known_fences import KnownFences
+from bkctl.server.admission.startup_scan import StartupScan
 from bkctl.storage.tombstones import Tombstones
 from bkctl.types import LedgerMetadata, Segment
 from tests.support.embedded_bookie import metadata_store

@@ -24,7 +24,7 @@ from functools import partial
 from bkctl.errors import BookKeeperError, DataUnknownError, MetadataSerializationError
 from bkctl.metadata.store import MetadataStore
 from bkctl.quorum.schedule import RoundRobinSchedule
-from bkctl.server.metadata_lookup import Found, MetadataLookup
+from bkctl.server.admission.metadata_lookup import Found, MetadataLookup
 from bkctl.server.requests.rejection_log import RejectionLog
 from bkctl.server.tasks import Spawn
 from bkctl.types import BookieId, EntryId, LedgerId, LedgerMetadata, MetadataState

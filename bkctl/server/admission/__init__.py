@@ -1,0 +1,1 @@
+"""Decides whether a bookie stores, delays or rejects an add, and whether it may deny an entry."""
