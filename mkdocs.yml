@@ -5,7 +5,7 @@ strict: true
 use_directory_urls: false
 hooks: [docs/hooks.py]
 exclude_docs: |
-  /hooks.py
+  /*.py
   __pycache__/
 
 validation:
@@ -34,6 +34,7 @@ plugins:
           paths: [.]
           options:
             docstring_style: google
+            extensions: [docs/derived_members.py]
             filters: ["!^_"]
             inherited_members: true
             members_order: source

@@ -295,7 +295,7 @@ class LedgerReader:
             last: The id of the last entry; see `entries`.
 
         Yields:
-            Non-empty lists of consecutive entries.
+            Non-empty lists of consecutive entries, in order.
 
         Raises:
             BookKeeperError: The range is not confirmed, or an entry cannot be read; see `read`.
@@ -314,7 +314,7 @@ class LedgerReader:
             last: The id of the last entry; see `entries`.
 
         Yields:
-            Non-empty lists with the payloads of consecutive entries.
+            Non-empty lists with the payloads of consecutive entries, in order.
 
         Raises:
             BookKeeperError: The range is not confirmed, or an entry cannot be read; see `read`.

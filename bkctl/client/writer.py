@@ -178,7 +178,7 @@ class LedgerWriter:
 
     @property
     def last_add_confirmed(self) -> EntryId:
-        """The last confirmed entry, or -1. With deferred sync, it advances only in `force`."""
+        """The last entry that readers may see, or -1. With deferred sync, it advances only in `force`."""
         return self._adds.last_add_confirmed
 
     @property
@@ -260,7 +260,7 @@ class LedgerWriter:
     async def add(self, payload: Payload) -> EntryId:
         """Add an entry and wait until an ack quorum has stored it.
 
-        Unlike `append`, this waits if too many adds are outstanding.
+        If too many adds are outstanding, this waits instead of raising `TooManyRequestsError`.
 
         Args:
             payload: The content of the entry, as a bytes-like object.

@@ -61,7 +61,7 @@ class LedgerWriterAdv(LedgerWriter):
     async def add(self, payload: Payload, entry_id: int | None = None) -> EntryId:
         """Add an entry with the given id, and wait until it and all earlier entries are acknowledged.
 
-        Unlike `append`, this waits if too many adds are outstanding.
+        If too many adds are outstanding, this waits instead of raising `TooManyRequestsError`.
 
         Args:
             payload: The content of the entry, as a bytes-like object.

@@ -7,13 +7,19 @@ with BlockingLogNamespace("sqlite:///var/lib/bkctl/metadata.db") as logs:
         print(record.payload)
 """
 
-import functools
-from collections.abc import Callable, Coroutine, Iterator, Sequence
-from types import TracebackType
-from typing import Any, Concatenate, ParamSpec, Self, TypedDict, TypeVar, Unpack
+from collections.abc import Callable, Iterator, Sequence
+from typing import TypedDict, Unpack
 
-from bkctl.client.blocking import Closeable, LoopThread
+from bkctl.client.blocking import Closeable
+from bkctl.client.loop_thread import LoopThread
 from bkctl.client.options import ClientOptions
+from bkctl.client.wrappers import (
+    Forwarded,
+    Wrapper,
+    WriterWrapper,
+    releasing,
+    waiting,
+)
 from bkctl.formats.dlsn import Dlsn
 from bkctl.quorum.add_pipeline import Payload
 from bkctl.streams.namespace import DEFAULT_PATH, LogNamespace
@@ -24,9 +30,6 @@ from bkctl.streams.recovery import LedgerShape
 from bkctl.streams.retention import Upkeep
 from bkctl.streams.start import OLDEST, Start
 from bkctl.streams.writer import LogWriter, WriterOptions
-
-P = ParamSpec("P")
-T = TypeVar("T")
 
 
 class _OpenOptions(ClientOptions, total=False):
@@ -51,45 +54,27 @@ class _ReaderOptions(TypedDict, total=False):
     on_gap: Callable[[Gap], None] | None
 
 
-class BlockingLogWriter:
+class BlockingLogWriter(WriterWrapper[LogWriter]):
     """The synchronous counterpart of `LogWriter`, returned by `BlockingLogNamespace.writer`.
 
-    Use it as a context manager, or call `close`.
+    Use it as a context manager, or call `close`. Every write waits until it is durable, so `flush` waits only
+    for the records that other threads are writing.
     """
-
-    def __init__(self, loop: LoopThread, writer: LogWriter) -> None:
-        self._loop = loop
-        self._writer = writer
 
     @property
     def name(self) -> str:
         """The name of the stream."""
-        return self._writer.name
+        return self._wrapped.name
 
-    @property
-    def closed(self) -> bool:
-        """Whether the writer has stopped accepting records, because it was closed or has failed."""
-        return self._writer.closed
+    closed: Forwarded[bool] = Forwarded(LogWriter.closed)
+    last_txid: Forwarded[int] = Forwarded(LogWriter.last_txid)
 
-    @property
-    def last_txid(self) -> int:
-        """The highest transaction id so far. Later records must not have a lower one."""
-        return self._writer.last_txid
-
-    def write(self, payload: Payload, txid: int | None = None) -> Dlsn:
-        """Write a record and wait until it is durable.
-
-        Args:
-            payload: The content of the record, as a bytes-like object.
-            txid: The transaction id; see `LogWriter.append`.
-
-        Returns:
-            The position of the record.
-
-        Raises:
-            BkctlError: The write failed; see `LogWriter.write`.
-        """
-        return self._loop.wait(self._writer.write(payload, txid))
+    write = waiting(LogWriter.write)
+    flush = waiting(LogWriter.flush)
+    wait_closed = waiting(LogWriter.wait_closed)
+    end_stream = waiting(LogWriter.end_stream)
+    close = waiting(LogWriter.close)
+    abandon = releasing(LogWriter.abandon)
 
     def write_many(
         self, payloads: Sequence[Payload], txid: int | None = None, *, atomic: bool = False
@@ -109,8 +94,8 @@ class BlockingLogWriter:
         """
 
         async def write() -> tuple[Dlsn, Dlsn]:
-            await self._writer.wait_writable()
-            return await self._writer.append_many(payloads, txid, atomic=atomic)
+            await self._wrapped.wait_writable()
+            return await self._wrapped.append_many(payloads, txid, atomic=atomic)
 
         return self._loop.wait(write())
 
@@ -118,63 +103,26 @@ class BlockingLogWriter:
     append = write
     append_many = write_many
 
-    def flush(self) -> None:
-        """Wait until the records that other threads are writing are durable; see `LogWriter.flush`."""
-        self._loop.wait(self._writer.flush())
 
-    def wait_closed(self) -> None:
-        """Wait until the writer is closed, fails or is taken over; see `LogWriter.wait_closed`."""
-        self._loop.wait(self._writer.wait_closed())
-
-    def abandon(self) -> None:
-        """Stop the writer without completing its log segment; see `LogWriter.abandon`."""
-        self._loop.release(self._writer.abandon())
-
-    def end_stream(self) -> None:
-        """Mark the stream as permanently ended and close the writer; see `LogWriter.end_stream`."""
-        self._loop.wait(self._writer.end_stream())
-
-    def close(self) -> None:
-        """Complete the current log segment and release the stream's lock; see `LogWriter.close`."""
-        self._loop.wait(self._writer.close())
-
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
-        self._loop.exit_context(self._writer.__aexit__(kind, error, trace), error)
-
-
-class BlockingLogReader(Closeable):
+class BlockingLogReader(Wrapper[LogReader], Closeable):
     """The synchronous counterpart of `LogReader`, returned by `BlockingLogNamespace.reader`.
 
     Iterate over it to receive `LogRecord` objects. Another thread may call `close` to stop an iteration.
     """
 
-    def __init__(self, loop: LoopThread, reader: LogReader) -> None:
-        self._loop = loop
-        self._reader = reader
-
     @property
     def name(self) -> str:
         """The name of the stream."""
-        return self._reader.name
+        return self._wrapped.name
 
-    @property
-    def position(self) -> Dlsn:
-        """The position after the last record that was returned; see `LogReader.position`."""
-        return self._reader.position
+    position: Forwarded[Dlsn] = Forwarded(LogReader.position)
+    gaps: Forwarded[list[Gap]] = Forwarded(LogReader.gaps)
 
-    @property
-    def gaps(self) -> list[Gap]:
-        """The gaps that the reader has skipped because of `skip_gaps`, oldest first."""
-        return self._reader.gaps
+    close = releasing(LogReader.close)
 
     def __iter__(self) -> Iterator[LogRecord]:
         """Iterate over the records. If the reader was opened with `follows`, wait for new ones."""
-        for records in self._loop.iterate(self._reader.record_iterators()):
+        for records in self._loop.iterate(self._wrapped.record_iterators()):
             yield from records
 
     def batches(self) -> Iterator[list[LogRecord]]:
@@ -183,64 +131,40 @@ class BlockingLogReader(Closeable):
         Yields:
             A non-empty list of the records of one ledger entry. All of them count as read once it is yielded.
         """
-        for records in self._loop.iterate(self._reader.record_iterators()):
+        for records in self._loop.iterate(self._wrapped.record_iterators()):
             yield list(records)
 
-    def close(self) -> None:
-        """Close the reader. Running and later iterations raise `ClientClosedError`."""
-        self._loop.release(self._reader.close())
 
-
-class _Wrapper:
-    """Holds an object whose methods `_blocking` calls."""
-
-    def __init__(self, loop: LoopThread, wrapped: object) -> None:
-        self._loop = loop
-        self._wrapped = wrapped
-
-
-def _blocking(
-    method: Callable[Concatenate[Any, P], Coroutine[Any, Any, T]],
-) -> Callable[Concatenate[_Wrapper, P], T]:
-    """Return the blocking form of a method of the wrapped object."""
-
-    @functools.wraps(method)
-    def wait(self: _Wrapper, /, *args: P.args, **kwargs: P.kwargs) -> T:
-        return self._loop.wait(method(self._wrapped, *args, **kwargs))
-
-    return wait
-
-
-class BlockingUpkeep(_Wrapper):
+class BlockingUpkeep(Wrapper[Upkeep]):
     """The synchronous counterpart of `Upkeep`, returned by `BlockingLogNamespace.upkeep`."""
 
-    truncate = _blocking(Upkeep.truncate)
-    delete_truncated = _blocking(Upkeep.delete_truncated)
-    old = _blocking(Upkeep.old)
-    older_than = _blocking(Upkeep.older_than)
-    retain = _blocking(Upkeep.retain)
-    subscribers = _blocking(Upkeep.subscribers)
-    position = _blocking(Upkeep.position)
-    resume_position = _blocking(Upkeep.resume_position)
-    commit = _blocking(Upkeep.commit)
-    forget = _blocking(Upkeep.forget)
+    truncate = waiting(Upkeep.truncate)
+    delete_truncated = waiting(Upkeep.delete_truncated)
+    old = waiting(Upkeep.old)
+    older_than = waiting(Upkeep.older_than)
+    retain = waiting(Upkeep.retain)
+    subscribers = waiting(Upkeep.subscribers)
+    position = waiting(Upkeep.position)
+    resume_position = waiting(Upkeep.resume_position)
+    commit = waiting(Upkeep.commit)
+    forget = waiting(Upkeep.forget)
 
 
-class BlockingPositions(_Wrapper):
+class BlockingPositions(Wrapper[Positions]):
     """The synchronous counterpart of `Positions`, returned by `BlockingLogNamespace.positions`."""
 
-    oldest = _blocking(Positions.oldest)
-    newest = _blocking(Positions.newest)
-    last = _blocking(Positions.last)
-    back = _blocking(Positions.back)
-    at_txid = _blocking(Positions.at_txid)
-    at_time = _blocking(Positions.at_time)
-    count = _blocking(Positions.count)
-    count_after = _blocking(Positions.count_after)
-    records_before = _blocking(Positions.records_before)
+    oldest = waiting(Positions.oldest)
+    newest = waiting(Positions.newest)
+    last = waiting(Positions.last)
+    back = waiting(Positions.back)
+    at_txid = waiting(Positions.at_txid)
+    at_time = waiting(Positions.at_time)
+    count = waiting(Positions.count)
+    count_after = waiting(Positions.count_after)
+    records_before = waiting(Positions.records_before)
 
 
-class BlockingLogNamespace(Closeable):
+class BlockingLogNamespace(Wrapper[LogNamespace], Closeable):
     """The synchronous counterpart of `LogNamespace`.
 
     The constructor connects to the namespace. The object may be shared by threads, but cannot be used after
@@ -262,37 +186,20 @@ class BlockingLogNamespace(Closeable):
     def __init__(
         self, uri: str = "", path: str = DEFAULT_PATH, *, context: str = "", **settings: Unpack[_OpenOptions]
     ) -> None:
-        self._loop = LoopThread()
-        self._logs = self._loop.open(LogNamespace.open(uri, path, context=context, **settings))
+        loop = LoopThread()
+        super().__init__(loop, loop.open(LogNamespace.open(uri, path, context=context, **settings)))
 
     @property
     def path(self) -> str:
         """The path of the namespace in the metadata store."""
-        return self._logs.path
+        return self._wrapped.path
 
-    @property
-    def password(self) -> bytes:
-        """The password of the namespace's ledgers."""
-        return self._logs.password
+    password: Forwarded[bytes] = Forwarded(LogNamespace.password)
 
-    def create(self, name: str) -> bool:
-        """Create a stream unless it exists; see `LogNamespace.create`.
-
-        Args:
-            name: The name of the stream.
-
-        Returns:
-            True if the stream was created, and False if it already existed.
-        """
-        return self._loop.wait(self._logs.create(name))
-
-    def delete(self, name: str) -> None:
-        """Delete a stream with all its records and subscribers; see `LogNamespace.delete`.
-
-        Args:
-            name: The name of the stream.
-        """
-        self._loop.wait(self._logs.delete(name))
+    create = waiting(LogNamespace.create)
+    delete = waiting(LogNamespace.delete)
+    commit = waiting(LogNamespace.commit)
+    truncate = waiting(LogNamespace.truncate)
 
     def upkeep(self, name: str) -> BlockingUpkeep:
         """Return the object that manages the retention and the subscribers of a stream.
@@ -300,7 +207,7 @@ class BlockingLogNamespace(Closeable):
         Args:
             name: The name of the stream.
         """
-        return BlockingUpkeep(self._loop, self._logs.upkeep(name))
+        return BlockingUpkeep(self._loop, self._wrapped.upkeep(name))
 
     def positions(self, name: str) -> BlockingPositions:
         """Return the object that looks up positions in a stream.
@@ -308,7 +215,7 @@ class BlockingLogNamespace(Closeable):
         Args:
             name: The name of the stream.
         """
-        return BlockingPositions(self._loop, self._logs.positions(name))
+        return BlockingPositions(self._loop, self._wrapped.positions(name))
 
     def writer(self, name: str, **options: Unpack[_WriterOptions]) -> BlockingLogWriter:
         """Open a stream for writing, and fence its previous writer.
@@ -320,7 +227,7 @@ class BlockingLogNamespace(Closeable):
         Returns:
             The writer, which holds the stream's lock until it is closed.
         """
-        return BlockingLogWriter(self._loop, self._loop.wait(self._logs.writer(name, **options)))
+        return BlockingLogWriter(self._loop, self._loop.wait(self._wrapped.writer(name, **options)))
 
     def reader(
         self, name: str, start: Start = OLDEST, **options: Unpack[_ReaderOptions]
@@ -335,27 +242,8 @@ class BlockingLogNamespace(Closeable):
         Returns:
             A reader to iterate over.
         """
-        return BlockingLogReader(self._loop, self._loop.wait(self._logs.reader(name, start, **options)))
-
-    def commit(self, name: str, subscriber_id: str, position: Dlsn) -> None:
-        """Store the progress of a subscriber; see `LogNamespace.commit`.
-
-        Args:
-            name: The name of the stream.
-            subscriber_id: The name of the subscriber.
-            position: The `dlsn` of the last record that was processed, or a reader's `position`.
-        """
-        self._loop.wait(self._logs.commit(name, subscriber_id, position))
-
-    def truncate(self, name: str, end: Dlsn) -> None:
-        """Remove the records before a position; see `LogNamespace.truncate`.
-
-        Args:
-            name: The name of the stream.
-            end: The first position to keep.
-        """
-        self._loop.wait(self._logs.truncate(name, end))
+        return BlockingLogReader(self._loop, self._loop.wait(self._wrapped.reader(name, start, **options)))
 
     def close(self) -> None:
         """Close the namespace as `LogNamespace.close` does, and stop its thread. This is idempotent."""
-        self._loop.close(self._logs.close())
+        self._loop.close(self._wrapped.close())

@@ -188,11 +188,11 @@ class LogWriter:
     async def write(self, payload: Payload, txid: int | None = None) -> Dlsn:
         """Write a record and wait until it is durable.
 
-        Unlike `append`, this waits if too much data is outstanding.
+        If too much data is outstanding, this waits instead of raising `TooManyRequestsError`.
 
         Args:
             payload: The content of the record, as a bytes-like object of at most about 1 MB.
-            txid: The transaction id; see `append`.
+            txid: The transaction id; see `LogWriter.append`.
 
         Returns:
             The position of the record.

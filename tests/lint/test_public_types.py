@@ -47,6 +47,10 @@ def blocking(uri: str) -> None:
     bk.fence_ledger(42)
     bk.recover_ledger(42)
     bk.delete_ledger(42)
+    bk.open_ledger("42")  # type: ignore[arg-type]
+    reader.metadata.segment_of(5)  # type: ignore[attr-defined]
+    reader.length = 0  # type: ignore[assignment]
+    next(reader.payloads(last=9))[0].encode()  # type: ignore[attr-defined]
     logs = BlockingLogNamespace(uri, bind=True, shape=LedgerShape(1, 1, 1), read_timeout_ms=5)
     logs.writer("s", take_over=True)
     logs.reader("s", Last(3), follows=True)

@@ -89,7 +89,7 @@ class BookieOperations(AdminBase):
 
     @changing(succeeded=unless_raised)
     async def start_scrub(self, bookie_id: str, *, bytes_per_s: int = 0) -> "ScrubStatus":
-        """Start a new scrub pass on a bookie, also if one is running or paused. `wait_for_scrub` awaits it.
+        """Start a new scrub pass on a bookie, also if one is running or paused. See also `wait_for_scrub`.
 
         Args:
             bookie_id: The bookie.

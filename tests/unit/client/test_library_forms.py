@@ -3,16 +3,20 @@
 import asyncio
 import inspect
 import math
-from collections.abc import Iterator
+import re
+from collections.abc import AsyncGenerator, Iterator
 from pathlib import Path
-from typing import get_args
+from typing import get_args, get_origin
+from unittest.mock import Mock
 
 import pytest
 
 from bkctl import client, operations, streams
 from bkctl.__main__ import main
 from bkctl.client import BlockingBookKeeper, BookKeeper
-from bkctl.errors import BadInputError, NotFoundError, RefusedError, StreamTakenError
+from bkctl.client.loop_thread import LoopThread
+from bkctl.client.wrappers import Wrapper
+from bkctl.errors import BadInputError, ClientClosedError, NotFoundError, RefusedError, StreamTakenError
 from bkctl.streams import BlockingLogNamespace, Dlsn, LedgerShape, LogNamespace, blocking
 from bkctl.streams.positions import Positions
 from bkctl.streams.retention import Upkeep
@@ -42,13 +46,40 @@ FORMS = [
 ]
 
 
-def parameters(function) -> set[str]:
-    """Return the names of the parameters, including the keys of `**options: Unpack[...]`."""
-    names = set()
-    for parameter in inspect.signature(function).parameters.values():
-        unpacked = get_args(parameter.annotation) if parameter.kind is parameter.VAR_KEYWORD else ()
-        names |= set(unpacked[0].__annotations__) if unpacked else {parameter.name}
-    return names
+BLOCKING_FORM = {asynchronous: synchronous for asynchronous, synchronous, _ in FORMS}
+# The asyncio `append` returns a future, so the blocking one derives from this method instead.
+WAITING_FORM = {client.LedgerWriter: "add", client.LedgerWriterAdv: "add", streams.LogWriter: "write"}
+
+
+def parameters(function, unpack: bool) -> object:
+    """Return the parameters. With `unpack`, return their types, also those in `**options: Unpack[...]`."""
+    found = list(inspect.signature(function).parameters.values())
+    if not unpack:
+        return found
+    types = {}
+    for each in found:
+        is_options = each.kind is each.VAR_KEYWORD
+        types |= get_args(each.annotation)[0].__annotations__ if is_options else {each.name: each.annotation}
+    return types
+
+
+def blocking_result(original) -> object:
+    """Return the result type that the blocking form of a function must declare."""
+    result = inspect.signature(original).return_annotation
+    if isinstance(result, str) and result.startswith("asyncio.Future"):
+        return get_args(inspect.signature(original, eval_str=True).return_annotation)[0]
+    if get_origin(result) is AsyncGenerator:
+        return Iterator[get_args(result)[0]]
+    return BLOCKING_FORM.get(result, result)
+
+
+def descendants(cls: type) -> set[type]:
+    return {each for child in cls.__subclasses__() for each in (child, *descendants(child))}
+
+
+def test_every_blocking_class_is_compared() -> None:
+    found = {each for each in descendants(Wrapper) if each.__module__ != Wrapper.__module__}
+    assert found == set(BLOCKING_FORM.values())
 
 
 @pytest.mark.parametrize(("asynchronous", "synchronous", "omitted"), FORMS)
@@ -59,9 +90,39 @@ def test_a_blocking_class_has_the_same_operations(
     assert public - set(dir(synchronous)) == omitted
     for name in public - omitted:
         original, counterpart = getattr(asynchronous, name), getattr(synchronous, name)
+        assert counterpart.__doc__, name
+        assert not re.search(r"(?i)\b(await|async (with|for)|a future|anext)", counterpart.__doc__), name
         assert isinstance(original, property) == isinstance(counterpart, property), name
-        if callable(original):
-            assert parameters(original) == parameters(counterpart), name
+        if isinstance(original, property):
+            original, counterpart = original.fget, counterpart.fget
+        signature = inspect.signature(counterpart)
+        unpack = "**options" in str(signature)
+        assert parameters(counterpart, unpack) == parameters(original, unpack), name
+        assert signature.return_annotation == blocking_result(original), name
+        assert not inspect.iscoroutinefunction(inspect.unwrap(counterpart)), name
+        if counterpart.__code__.co_filename == inspect.getfile(Wrapper):  # it is derived, but from which?
+            source = WAITING_FORM[asynchronous] if name == "append" else name
+            assert getattr(synchronous, name).__doc__ == getattr(asynchronous, source).__doc__, name
+
+
+@pytest.mark.parametrize(
+    ("asynchronous", "release", "other"),
+    [
+        (client.LedgerWriter, "abort", "close"),
+        (client.LedgerReader, "close", "read_last_add_confirmed"),
+        (streams.LogWriter, "abandon", "close"),
+        (streams.LogReader, "close", "batches"),
+    ],
+)
+def test_the_handle_of_a_closed_client_can_only_be_released(
+    asynchronous: type, release: str, other: str
+) -> None:
+    loop = LoopThread()
+    loop.stop()
+    handle = BLOCKING_FORM[asynchronous](loop, Mock(spec=asynchronous))
+    getattr(handle, release)()
+    with pytest.raises(ClientClosedError):
+        list(getattr(handle, other)())
 
 
 @pytest.fixture

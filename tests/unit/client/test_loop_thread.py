@@ -8,7 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from bkctl.client.blocking import LoopThread
+from bkctl.client.loop_thread import LoopThread
 from bkctl.errors import ClientClosedError, IllegalOperationError
 
 

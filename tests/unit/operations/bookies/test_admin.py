@@ -318,20 +318,6 @@ async def test_bad_arguments_are_rejected_before_anything_changes(cluster: Small
         assert cluster.nodes() == before
 
 
-def test_the_blocking_admin_has_every_operation_with_the_same_signature() -> None:
-    operations = {
-        name: method
-        for name, method in inspect.getmembers(BookKeeperAdmin, callable)
-        if not name.startswith("_") and name not in ("connect", "from_client", "from_store")
-    }
-    assert {"decommission", "backup_metadata", "close"} <= operations.keys()
-    for name, method in operations.items():
-        twin = getattr(BlockingBookKeeperAdmin, name)
-        assert not inspect.iscoroutinefunction(twin), name
-        assert not inspect.isasyncgenfunction(twin), name
-        assert inspect.signature(twin).parameters == inspect.signature(method).parameters, name
-
-
 def test_every_exported_name_can_be_imported_and_is_documented() -> None:
     for name in bkctl.operations.__all__:
         exported: Any = getattr(bkctl.operations, name)
