@@ -38,6 +38,7 @@ from bkctl.types import DigestType
 from bkctl.wire.add_run import take_add_run
 from bkctl.wire.client_connection import ClientConnectionV2
 from tests.support.bookie_process import bookies
+from tests.support.packing import pack_entries
 
 KIB = 1024
 PAYLOAD = os.urandom(KIB)
@@ -182,7 +183,7 @@ def _flush(home: Path) -> Iterator[tuple[str, float]]:
     writer = EntryLogWriter(home / "current", OsFs(), log_bytes_max=1 << 30)
     locations = LocationsIndex.open(home / "locations", new_block_cache(64 << 20))
     digester = Digester(DigestType.CRC32C, b"")
-    entries, _ = digester.pack_entries(7, 0, -1, 0, [PAYLOAD] * _ENTRIES)
+    entries, _ = pack_entries(digester, 7, 0, -1, 0, [PAYLOAD] * _ENTRIES)
     cache = WriteCache(64 << 20)
     for entry_id, entry in enumerate(entries):
         assert cache.put(7, entry_id, entry)
@@ -216,7 +217,7 @@ def _reads(home: Path, digester: Digester) -> Iterator[tuple[str, float]]:
     storage.open()
     directory: DirectoryStorage = storage.directories[0]
     directory.create_ledger(7, digester.master_key)
-    for entry_id, entry in enumerate(digester.pack_entries(7, 0, -1, 0, [PAYLOAD] * 10_000)[0]):
+    for entry_id, entry in enumerate(pack_entries(digester, 7, 0, -1, 0, [PAYLOAD] * 10_000)[0]):
         assert directory.active.put(7, entry_id, entry)
     count = 100
 

@@ -181,18 +181,6 @@ class Digester:
         frame_bytes = self._payload_offset + ADD_PREFIX.size - LENGTH_BYTES + payload_bytes
         return ADD_PREFIX.pack(frame_bytes, _ADD_HEADER | flags, self.master_key)
 
-    def pack_entries(
-        self, ledger_id: int, first_entry_id: int, lac: int, length: int, payloads: Sequence[Payload]
-    ) -> tuple[list[bytes], int]:
-        """Return consecutive entries as one bytes object each, and the ledger's new length.
-
-        Raises:
-            IncorrectParameterError: An id is negative, or an id or length exceeds 64 bits.
-        """
-        headers, length = self._headers(ledger_id, first_entry_id, lac, length, list(map(len, payloads)))
-        digests = self._digests(headers, payloads)
-        return list(map(b"".join, zip(headers, digests, payloads, strict=True))), length
-
     def _headers(
         self, ledger_id: int, first_entry_id: int, lac: int, length: int, sizes: list[int]
     ) -> tuple[list[bytes], int]:

@@ -260,14 +260,6 @@ def _meta_record(ledger_id: int, kind: RecordKind, value: bytes) -> bytes:
     return _META.pack(_IDS_BYTES + _LENGTH.size + len(value), ledger_id, kind, len(value)) + value
 
 
-def padding_record(position: int, alignment_bytes: int) -> bytes:
-    """Return the padding that extends a flush ending at `position` to a multiple of the alignment.
-
-    A padding record needs 8 bytes. If fewer remain, it extends to the next block boundary.
-    """
-    return filled(position, alignment_bytes, *_PADDING_START)
-
-
 def filler_record(position: int, alignment_bytes: int) -> bytes:
     """Return a padding record that both journal readers and entry log readers skip.
 

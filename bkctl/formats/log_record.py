@@ -24,7 +24,6 @@ from bkctl.errors import BadInputError, CorruptDataError
 from bkctl.native import loop
 
 RECORD_BYTES_MAX = 1024 * 1024 - 8 * 1024
-ENTRY_BYTES_MAX = 1024 * 1024 - 4 * 1024
 TXID_MAX = (1 << 63) - 1  # of the record that ends a stream
 
 _ENTRY = struct.Struct(">biii")
@@ -37,7 +36,6 @@ _PLAIN_BYTES_MAX = 8 * 1024 * 1024  # that a compressed entry may claim; Java wr
 _SETS_BYTES_MAX = 32 * 1024 * 1024
 _SETS_RECORDS_MAX = 270_000
 
-ENTRY_HEADER_BYTES = _ENTRY.size
 RECORD_HEADER_BYTES = _RECORD.size
 PAYLOAD_BYTES_MAX = RECORD_BYTES_MAX - _RECORD.size
 

@@ -26,19 +26,11 @@ def paths(root: str) -> tuple[str, ...]:
     return (RACK_MAP_PATH,) if beside in (RACK_MAP_PATH, root) else (beside, RACK_MAP_PATH)
 
 
-def decode(data: bytes) -> dict[str, str | None]:
-    """Return the racks, keyed by bookie id, by the host in the id, and by host name.
+def racks_of(groups: Groups) -> dict[str, str | None]:
+    """Return the racks of a mapping, keyed by bookie id, by the host in the id, and by host name.
 
     A rack has a leading `/`, and None stands for the default rack.
-
-    Raises:
-        CorruptDataError: The data is not a rack mapping.
     """
-    return racks_of(decode_groups(data))
-
-
-def racks_of(groups: Groups) -> dict[str, str | None]:
-    """Return the racks of a mapping that is already parsed; see `decode`."""
     racks: dict[str, str | None] = {}
     for bookies in groups.values():
         for bookie_id, fields in bookies.items():

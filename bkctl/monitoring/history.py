@@ -4,15 +4,13 @@ Recordings do not store series, because a viewer rebuilds them from the recorded
 """
 
 from collections import deque
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 
 from bkctl.monitoring.snapshot import Bookie, Snapshot
 from bkctl.monitoring.under_replication import under_replicated
 
 POINTS_MAX = 600
 CLUSTER = ""  # the subject of cluster-wide series
-
-Series = Sequence[float | None]  # oldest first; None is an unknown value
 
 
 class History:

@@ -4,7 +4,6 @@ Source: upstream LogSegmentMetadataStoreUpdater, BKLogWriteHandler, ZKSubscripti
 """
 
 import asyncio
-import logging
 import math
 from contextlib import suppress
 from functools import partial
@@ -36,8 +35,6 @@ from bkctl.streams.segments import (
 )
 from bkctl.streams.start import ReaderPosition
 from bkctl.streams.store import SegmentNode, StreamStore, no_stream_error
-
-log = logging.getLogger(__name__)
 
 
 class Subscriber(NamedTuple):

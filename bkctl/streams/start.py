@@ -1,7 +1,6 @@
 """The ways to specify where a stream's reader starts."""
 
 import enum
-from datetime import datetime
 from typing import NamedTuple
 
 from bkctl.formats.dlsn import Dlsn
@@ -66,8 +65,3 @@ class ReaderPosition(Dlsn):
 
 
 Start = End | Dlsn | AtTxid | AtTime | Last
-
-
-def at(time: datetime) -> AtTime:
-    """Return the start position for a datetime. A naive datetime is interpreted as local time."""
-    return AtTime(int(time.timestamp() * 1000))

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 
 from bkctl.tui import numbers
 
-Series = Sequence[float | None]
+Series = Sequence[float | None]  # oldest first; None is an unknown value
 
 STYLES = ("braille", "block", "ascii")
 _BLOCKS = " ▁▂▃▄▅▆▇█"

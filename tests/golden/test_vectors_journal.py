@@ -16,6 +16,7 @@ from bkctl.storage.fs import OsFs
 from bkctl.storage.journal.files import journal_ids, read_last_marks, replay, scan_file
 from bkctl.types import DigestType
 from tests.support.golden_data import fixture_path, vectors
+from tests.support.packing import padding_record
 
 VECTORS = vectors("storage")
 JOURNAL = VECTORS["journal"]
@@ -87,7 +88,7 @@ def test_journal_record(case: dict[str, Any]) -> None:
 
 @pytest.mark.parametrize("case", JOURNAL["padding"], ids=lambda case: f"{case['position']}-{case['align']}")
 def test_padding(case: dict[str, Any]) -> None:
-    record = journal.padding_record(case["position"], case["align"])
+    record = padding_record(case["position"], case["align"])
     assert record == expand(case["record"])
     assert case["position"] + len(record) == case["next_position"]
 

@@ -463,7 +463,7 @@ def test_metadata_service_uri(case: dict[str, Any]) -> None:
 def test_pulsar_rack_mapping() -> None:
     case = section("pulsar_rack_mapping")
     assert case["znode"] == rack_map.RACK_MAP_PATH
-    racks = rack_map.decode(json.dumps(case["json"]).encode())
+    racks = rack_map.racks_of(rack_map.decode_groups(json.dumps(case["json"]).encode()))
     assert {name: racks.get(name) for name in case["resolve"]} == case["resolve"]
 
 

@@ -14,6 +14,7 @@ from bkctl.formats.frame import FrameDecoder
 from bkctl.formats.pb import wire_pb2 as pb
 from bkctl.types import DigestType
 from tests.support.golden_data import vectors
+from tests.support.packing import pack_entries
 
 VECTORS = {vector["id"]: vector for vector in vectors("wire")["vectors"]}
 Inputs = dict[str, Any]
@@ -43,8 +44,8 @@ def _payload(inputs: Inputs) -> bytes:
 def _pack(inputs: Inputs) -> bytes:
     payload = _payload(inputs)
     before = inputs["length"] - len(payload)
-    (body,), after = _digester(inputs).pack_entries(
-        inputs["ledger_id"], inputs["entry_id"], inputs["lac"], before, [payload]
+    (body,), after = pack_entries(
+        _digester(inputs), inputs["ledger_id"], inputs["entry_id"], inputs["lac"], before, [payload]
     )
     assert after == inputs["length"]
     return body

@@ -22,6 +22,7 @@ from tests.integration.every_command import run
 from tests.integration.replication import assert_fully_replicated, count_ledgers_on, items
 from tests.integration.small_disk import mounted
 from tests.support.bookie_process import BookieProcess, bkctl
+from tests.support.packing import pack_entries
 from tests.support.polling import eventually
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]
@@ -96,7 +97,7 @@ class Cluster:
         for name in holders:
             host, port = self.bookies[name].address.rsplit(":", 1)
             reader, writer = await asyncio.open_connection(host, int(port))
-            for entry in digester.pack_entries(ledger.ledger_id, 0, -1, 0, [b"tail"] * TAIL_ENTRIES)[0]:
+            for entry in pack_entries(digester, ledger.ledger_id, 0, -1, 0, [b"tail"] * TAIL_ENTRIES)[0]:
                 writer.write(v2.AddRequest(0, digester.master_key, entry).encode())
                 size = int.from_bytes(await reader.readexactly(4))
                 assert v2.decode_response(await reader.readexactly(size)).rc == 0

@@ -27,6 +27,7 @@ from bkctl.server.lifecycle import BookieServer
 from bkctl.server.requests import memory_limiter
 from bkctl.types import DigestType, LedgerMetadata, MetadataState, Segment
 from tests.support.embedded_bookie import KEY, Wire, metadata_store, read, running_bookie
+from tests.support.packing import pack_entries
 from tests.support.simulated_machine import simulated_machine
 from tests.support.small_disks import MIB, SMALL_RESERVES, SmallDisks, Volume, small_disks
 from tests.unit.server.gc_world import DIGESTER
@@ -81,7 +82,7 @@ class Outcome:
 
 def _entry(ledger_id: int, entry_id: int) -> bytes:
     payload = (b"%07d/%07d " % (ledger_id, entry_id)) * (_ENTRY_BYTES // 16)
-    (packed,), _ = DIGESTER.pack_entries(ledger_id, entry_id, entry_id - 1, 0, [payload])
+    (packed,), _ = pack_entries(DIGESTER, ledger_id, entry_id, entry_id - 1, 0, [payload])
     return packed
 
 

@@ -19,6 +19,7 @@ from tests.sim.operator.simulation import simulated_surroundings
 from tests.sim.storage_node import SteppedJournal
 from tests.sim.world import S, World
 from tests.support.bookie_health import problems_of, reported_by
+from tests.support.packing import pack_entries
 
 pytestmark = pytest.mark.fault("F68")
 
@@ -88,7 +89,7 @@ class _Cluster:
     def _add(self, bookie):
         if not bookie.read_only:
             digester = Digester(DigestType.CRC32C, b"")
-            entry = digester.pack_entries(99, self._entry_ids[bookie], -1, 0, [b"x"])[0][0]
+            entry = pack_entries(digester, 99, self._entry_ids[bookie], -1, 0, [b"x"])[0][0]
             self._entry_ids[bookie] += bookie.store_replica(99, digester.master_key, entry, lambda: None)
 
     def writable(self):

@@ -79,7 +79,7 @@ def use_owner(data: bytes) -> None:
 
 
 def use_rack_map(data: bytes) -> None:
-    rack_map.decode(data)
+    rack_map.racks_of(rack_map.decode_groups(data))
     rack_map.encode(rack_map.decode_groups(data))
 
 

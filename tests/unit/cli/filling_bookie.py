@@ -14,6 +14,7 @@ from bkctl.formats.disk_parts import DiskUse
 from bkctl.server.gc.status import GcStatus
 from bkctl.types import LedgerId
 from tests.support.embedded_bookie import KEY, OWN_DISK, Wire
+from tests.support.packing import pack_entries
 from tests.support.polling import eventually
 from tests.support.small_disks import MIB, SMALL_RESERVES, SmallDisks, Volume, small_disks
 from tests.unit.cli.conftest import Bkctl, Result
@@ -163,7 +164,7 @@ async def _add(bookie: ThreadedBookie, ledger_id: int, count: int) -> None:
     try:
         for entry_id in range(count):
             payload = bytes([ledger_id % 251 + 1]) * ENTRY_BYTES
-            (entry,), _ = DIGESTER.pack_entries(ledger_id, entry_id, entry_id - 1, 0, [payload])
+            (entry,), _ = pack_entries(DIGESTER, ledger_id, entry_id, entry_id - 1, 0, [payload])
             wire.send(v2.AddRequest(0, KEY, entry).encode())
         for _ in range(count):
             await wire.frame()

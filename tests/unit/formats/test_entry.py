@@ -13,6 +13,7 @@ from bkctl.formats.entry import Digester, EntryHeader, master_key, read_header
 from bkctl.formats.frame import FrameDecoder
 from bkctl.formats.request_v2 import HIGH_PRIORITY, RECOVERY_ADD, AddRequest, ReadResponse, decode_request
 from bkctl.types import BookieId, DigestType, EntryId, LedgerMetadata, Segment
+from tests.support.packing import pack_entries
 
 PROTECTING = [DigestType.CRC32, DigestType.MAC, DigestType.CRC32C]
 payload_lists = st.lists(st.binary(max_size=40), max_size=8)
@@ -24,7 +25,7 @@ def test_frames_and_entries_of_a_batch_agree(
     digest_type: DigestType, payloads: list[bytes], first: int, before: int
 ) -> None:
     digester = Digester(digest_type, b"pw")
-    bodies, after = digester.pack_entries(7, first, first - 1, before, payloads)
+    bodies, after = pack_entries(digester, 7, first, first - 1, before, payloads)
     parts, after_adds = digester.pack_adds(7, first, first - 1, before, payloads, flags=RECOVERY_ADD)
     requests = [decode_request(body) for body in FrameDecoder().cut(b"".join(parts))]
     assert requests == [AddRequest(RECOVERY_ADD, digester.master_key, body) for body in bodies]
@@ -94,7 +95,7 @@ def test_both_forms_open_a_good_entry_and_no_other(
     loops: Any, payload: bytes, entry_id: int, at: int, bit: int
 ) -> None:
     for digest_type, crc, size in ((DigestType.CRC32, zlib.crc32, 8), (DigestType.CRC32C, crc32c, 4)):
-        ((body,), _) = Digester(digest_type, b"pw").pack_entries(7, entry_id, entry_id - 1, 9, [payload])
+        ((body,), _) = pack_entries(Digester(digest_type, b"pw"), 7, entry_id, entry_id - 1, 9, [payload])
         found = (entry_id, payload, entry_id - 1, 9 + len(payload))
         assert loops.open_checked(crc, size, 7, entry_id, body) == found
         damaged = bytearray(body)
@@ -119,7 +120,7 @@ def test_both_forms_open_the_answer_that_has_the_entry_and_no_other(
 ) -> None:
     for digest_type, crc, size in ((DigestType.CRC32, zlib.crc32, 8), (DigestType.CRC32C, crc32c, 4)):
         digester = Digester(digest_type, b"pw")
-        ((body,), _) = digester.pack_entries(7, entry_id, entry_id - 1, 9, [payload])
+        ((body,), _) = pack_entries(digester, 7, entry_id, entry_id - 1, 9, [payload])
         frame = ReadResponse(0, 7, entry_id, body).encode()
         found = loops.open_response(_Kind, crc, size, 7, entry_id, frame)
         assert type(found) is _Kind
@@ -140,7 +141,7 @@ def test_both_forms_open_the_answer_that_has_the_entry_and_no_other(
 @pytest.mark.parametrize("digest_type", DigestType)
 def test_answers_are_opened_whatever_the_digest(digest_type: DigestType) -> None:
     digester = Digester(digest_type, b"pw")
-    ((body,), _) = digester.pack_entries(7, 3, 2, 0, [b"payload"])
+    ((body,), _) = pack_entries(digester, 7, 3, 2, 0, [b"payload"])
     opened = digester.opener(_Kind, 7)
     assert opened(3, ReadResponse(0, 7, 3, body).encode()) == _Kind(3, b"payload", 2, 7)
     assert opened(4, ReadResponse(0, 7, 3, body).encode()) is None
@@ -149,7 +150,7 @@ def test_answers_are_opened_whatever_the_digest(digest_type: DigestType) -> None
 
 @pytest.mark.parametrize("kind", [int, None, 7])
 def test_an_answer_of_another_kind_is_an_error_and_no_crash(loops: Any, kind: Any) -> None:
-    ((body,), _) = Digester(DigestType.CRC32, b"").pack_entries(7, 3, 2, 0, [b"payload"])
+    ((body,), _) = pack_entries(Digester(DigestType.CRC32, b""), 7, 3, 2, 0, [b"payload"])
     with pytest.raises(TypeError):
         loops.open_response(kind, zlib.crc32, 8, 7, 3, ReadResponse(0, 7, 3, body).encode())
 
@@ -165,14 +166,16 @@ def test_payloads_may_be_views(digest_type: DigestType) -> None:
     digester = Digester(digest_type, b"")
     data = bytearray(b"0123456789")
     views = [memoryview(data)[:4], bytearray(b"abc")]
-    assert digester.pack_entries(1, 0, -1, 0, views) == digester.pack_entries(1, 0, -1, 0, [b"0123", b"abc"])
+    assert pack_entries(digester, 1, 0, -1, 0, views) == pack_entries(
+        digester, 1, 0, -1, 0, [b"0123", b"abc"]
+    )
 
 
 @pytest.mark.parametrize("digest_type", PROTECTING)
 @given(bit=st.integers(min_value=0), payload=st.binary(max_size=20))
 def test_one_flipped_bit_anywhere_is_noticed(digest_type: DigestType, bit: int, payload: bytes) -> None:
     digester = Digester(digest_type, b"pw")
-    (body,), _ = digester.pack_entries(1, 0, -1, 0, [payload])
+    (body,), _ = pack_entries(digester, 1, 0, -1, 0, [payload])
     damaged = bytearray(body)
     damaged[bit // 8 % len(body)] ^= 1 << bit % 8
     with pytest.raises(DigestMatchError):
@@ -181,7 +184,7 @@ def test_one_flipped_bit_anywhere_is_noticed(digest_type: DigestType, bit: int, 
 
 
 def test_the_password_protects_only_mac() -> None:
-    (body,), _ = Digester(DigestType.MAC, b"right").pack_entries(1, 0, -1, 0, [b"x"])
+    (body,), _ = pack_entries(Digester(DigestType.MAC, b"right"), 1, 0, -1, 0, [b"x"])
     with pytest.raises(DigestMatchError, match="MAC digest does not match"):
         Digester(DigestType.MAC, b"wrong").open_entry(body, 1, 0)
 
@@ -211,7 +214,7 @@ def test_the_digester_of_a_ledger_follows_its_metadata(
 @pytest.mark.parametrize("digest_type", DigestType)
 def test_an_entry_of_another_place_is_refused(digest_type: DigestType) -> None:
     digester = Digester(digest_type, b"")
-    (body,), _ = digester.pack_entries(1, 5, -1, 0, [b"x"])
+    (body,), _ = pack_entries(digester, 1, 5, -1, 0, [b"x"])
     with pytest.raises(DigestMatchError, match="got an entry of ledger 1"):
         digester.open_entry(body, 2, 5)
     with pytest.raises(DigestMatchError, match="got entry 5"):
@@ -223,7 +226,7 @@ def test_an_entry_of_another_place_is_refused(digest_type: DigestType) -> None:
 
 def test_one_bad_entry_does_not_spoil_the_others() -> None:
     digester = Digester(DigestType.CRC32C, b"")
-    bodies, _ = digester.pack_entries(1, 0, -1, 0, [b"a", b"b", b"c", b"d"])
+    bodies, _ = pack_entries(digester, 1, 0, -1, 0, [b"a", b"b", b"c", b"d"])
     damaged = [bodies[0], bodies[1][:-1] + b"X", bodies[2][:35], bodies[3]]
     assert digester.verify_batch(1, [0, 1, 2, 3], damaged).invalid == [1, 2]
     assert "digest does not match" in str(digester.error_of(damaged[1], 1, 1))
@@ -267,8 +270,6 @@ def test_ids_and_lengths_out_of_range_are_refused(
     payloads = [b"ab", b"cd"]
     with pytest.raises(IncorrectParameterError):
         digester.pack_adds(ledger_id, first_entry_id, lac, length, payloads)
-    with pytest.raises(IncorrectParameterError):
-        digester.pack_entries(ledger_id, first_entry_id, lac, length, payloads)
     with pytest.raises(IncorrectParameterError):
         digester.pack_block(ledger_id, first_entry_id, lac, length, payloads)
 

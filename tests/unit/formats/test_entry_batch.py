@@ -14,6 +14,7 @@ from bkctl.formats.entry_batch import EntryBatch, entries_among, total_size
 from bkctl.formats.request_v2 import pack_records
 from bkctl.quorum.reads import Entry
 from bkctl.types import DigestType
+from tests.support.packing import pack_entries
 
 LEDGER_ID, FIRST = 7, 2**40
 SIZES = (0, 1, 7, 8, 100, 335, 336, 337, 1024, 5000)  # the CRC32C has lanes from 336 bytes on
@@ -32,7 +33,7 @@ def batch_of(digester, drawn):
         ledger_id = drawn.choice([LEDGER_ID] * 15 + [LEDGER_ID + 1])
         entry_id += drawn.choice([0] * 15 + [1])
         lac, payload = drawn.randrange(-1, entry_id), drawn.randbytes(drawn.choice(SIZES))
-        (body,), length = digester.pack_entries(ledger_id, entry_id, lac, length, [payload])
+        (body,), length = pack_entries(digester, ledger_id, entry_id, lac, length, [payload])
         bodies.append(damaged(body, drawn))
     return bodies
 
@@ -74,20 +75,20 @@ def test_a_batch_gives_the_results_of_its_single_entries(loops, digest_type):
 
 
 def test_a_digest_of_another_type_is_invalid(loops):
-    bodies, _ = Digester(DigestType.CRC32, b"").pack_entries(LEDGER_ID, 0, -1, 0, [b"payload"])
+    bodies, _ = pack_entries(Digester(DigestType.CRC32, b""), LEDGER_ID, 0, -1, 0, [b"payload"])
     assert invalid_among(loops, Digester(DigestType.CRC32C, b""), [0], bodies) == [0]
 
 
 def test_errors_and_absent_entries_are_invalid_and_extra_ones_are_ignored(loops):
     digester = Digester(DigestType.CRC32C, b"")
-    bodies, _ = digester.pack_entries(LEDGER_ID, 0, -1, 0, [b"a", b"b", b"c"])
+    bodies, _ = pack_entries(digester, LEDGER_ID, 0, -1, 0, [b"a", b"b", b"c"])
     assert invalid_among(loops, digester, range(3), [bodies[0], NoSuchEntryError("none")]) == [1, 2]
     assert invalid_among(loops, digester, range(3), pack_records(bodies)[:-1]) == [2]
     assert invalid_among(loops, digester, [0], pack_records(bodies)) == []
 
 
 def test_an_error_of_the_digest_function_is_raised(loops):
-    bodies, _ = Digester(DigestType.MAC, b"").pack_entries(LEDGER_ID, 0, -1, 0, [b"a"])
+    bodies, _ = pack_entries(Digester(DigestType.MAC, b""), LEDGER_ID, 0, -1, 0, [b"a"])
     with pytest.raises(ZeroDivisionError):
         loops.verify_batch(lambda *_: 1 // 0, 20, LEDGER_ID, [0], bodies)
 

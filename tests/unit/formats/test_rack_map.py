@@ -2,7 +2,7 @@
 
 import json
 
-from bkctl.formats.rack_map import decode
+from bkctl.formats.rack_map import decode_groups, racks_of
 
 
 def test_spaces_around_names_do_not_count() -> None:
@@ -11,7 +11,7 @@ def test_spaces_around_names_do_not_count() -> None:
         "b2:3181": {"rack": "r2 "},
         "b3:3181": {"rack": " "},
     }
-    racks = decode(json.dumps({"default": group}).encode())
+    racks = racks_of(decode_groups(json.dumps({"default": group}).encode()))
     assert racks == {
         "b1:3181": "/r1",
         "b1": "/r1",

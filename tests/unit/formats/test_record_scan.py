@@ -13,11 +13,12 @@ from bkctl.formats.journal import RecordKind, fence_record, filler_record
 from bkctl.formats.record_scan import AFTER_GAP, HAS_CRC, ROW
 from bkctl.native import python_implementations
 from bkctl.types import DigestType
+from tests.support.packing import pack_entries
 
 
 def record(entry_id: int, size: int = 50, digest: DigestType = DigestType.CRC32C) -> bytes:
     payload = random.Random(entry_id).randbytes(size)
-    (entry,), _ = Digester(digest, b"").pack_entries(7, entry_id, entry_id - 1, 0, [payload])
+    (entry,), _ = pack_entries(Digester(digest, b""), 7, entry_id, entry_id - 1, 0, [payload])
     return len(entry).to_bytes(4) + entry
 
 

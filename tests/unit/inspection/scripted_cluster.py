@@ -20,6 +20,7 @@ from bkctl.formats.service_info import BOOKIE_RPC, BookieServiceInfo, Endpoint
 from bkctl.metadata.store import MetadataStore
 from bkctl.runtime.servers import stop_accepting
 from bkctl.types import BookieId, DigestType, EntryId, LedgerId, LedgerMetadata, MetadataState, Segment
+from tests.support.packing import pack_entries
 from tests.unit.client.fake_bookie import FakeBookie
 
 Bodies = dict[int, bytes]
@@ -187,7 +188,7 @@ class ScriptedCluster:
         self.write_metadata(ledger_id, metadata)
         digester = Digester(digest_type, password)
         told = len(payloads) - 2 if lac is None else lac
-        bodies, _ = digester.pack_entries(ledger_id, 0, max(told, -1), 0, payloads)
+        bodies, _ = pack_entries(digester, ledger_id, 0, max(told, -1), 0, payloads)
         ensemble_size, write_quorum_size, _ = sizes
         for entry_id, body in enumerate(bodies):
             names = metadata.segment_at(EntryId(entry_id)).ensemble

@@ -24,6 +24,7 @@ from bkctl.inspection.replica_faults import (
     find_bad_replicas,
 )
 from bkctl.types import BookieId, DigestType
+from tests.support.packing import pack_entries
 
 A, B, C = BookieId("a"), BookieId("b"), BookieId("c")
 LEDGER = 7
@@ -34,7 +35,7 @@ Body = bytes | BookKeeperError
 def body(
     entry_id: int, payload: bytes, *, lac: int = -1, length: int = 10, digester: Digester = CRC
 ) -> bytes:
-    return digester.pack_entries(LEDGER, entry_id, lac, length - len(payload), [payload])[0][0]
+    return pack_entries(digester, LEDGER, entry_id, lac, length - len(payload), [payload])[0][0]
 
 
 def judged(*copies: Body, digester: Digester = CRC, entry_id: int = 5) -> list[tuple[BookieId, ReplicaFault]]:

@@ -7,6 +7,7 @@ from pathlib import Path
 from bkctl.formats import entry_log, journal
 from bkctl.formats.entry import Digester, master_key
 from bkctl.types import DigestType
+from tests.support.packing import pack_entries, padding_record
 
 PASSWORD = b"s3cret"
 
@@ -18,7 +19,7 @@ def entries_of(
     payloads = [bytes(1 + (7 * i + j) % 255 for j in range(size)) for i in range(first, first + count)]
     digester = Digester(digest, PASSWORD)
     return [
-        digester.pack_entries(ledger_id, i, i - 1, i * size, [payload])[0][0]
+        pack_entries(digester, ledger_id, i, i - 1, i * size, [payload])[0][0]
         for i, payload in enumerate(payloads, first)
     ]
 
@@ -33,7 +34,7 @@ def journal_bytes(groups: Sequence[Sequence[bytes]], *, version: int = 6, zeros:
     for group in groups:
         data += b"".join(group)
         if version >= journal.VERSION_PADDED:
-            data += journal.padding_record(len(data), journal.SECTOR_BYTES)
+            data += padding_record(len(data), journal.SECTOR_BYTES)
     return data + bytes(zeros)
 
 

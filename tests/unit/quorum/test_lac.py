@@ -7,6 +7,7 @@ from bkctl.formats.entry import Digester
 from bkctl.quorum.lac import Coverage, LacCoverage, TailPoll, lac_of_response
 from bkctl.quorum.schedule import RoundRobinSchedule
 from bkctl.types import BookieIndex, DigestType, EntryId, LedgerId
+from tests.support.packing import pack_entries
 
 LEDGER_ID = LedgerId(5)
 DIGESTER = Digester(DigestType.CRC32, b"")
@@ -50,7 +51,7 @@ def test_a_wrong_master_key_fails_the_lac_read_at_once() -> None:
 
 def test_the_explicit_lac_may_be_ahead_of_the_last_entry() -> None:
     packet = DIGESTER.pack_lac(LEDGER_ID, 9)
-    (entry,), _ = DIGESTER.pack_entries(LEDGER_ID, 9, 7, 0, [b"x"])
+    (entry,), _ = pack_entries(DIGESTER, LEDGER_ID, 9, 7, 0, [b"x"])
     assert lac_of_response(DIGESTER, LEDGER_ID, packet, entry) == 9
     assert lac_of_response(DIGESTER, LEDGER_ID, None, entry) == 7
     assert lac_of_response(DIGESTER, LEDGER_ID, packet, None) == 9

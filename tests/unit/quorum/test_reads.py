@@ -22,6 +22,7 @@ from bkctl.quorum.reads import (
 )
 from bkctl.quorum.schedule import RoundRobinSchedule
 from bkctl.types import BookieId, BookieIndex, DigestType, EntryId, LedgerId, LedgerMetadata, Segment
+from tests.support.packing import pack_entries
 
 LEDGER_ID = LedgerId(5)
 DIGESTER = Digester(DigestType.CRC32, b"")
@@ -32,7 +33,7 @@ I0, I1, I2 = BookieIndex(0), BookieIndex(1), BookieIndex(2)
 
 def _bodies(first: int, last: int) -> list[bytes]:
     payloads = [b"%d" % entry_id for entry_id in range(first, last + 1)]
-    return DIGESTER.pack_entries(LEDGER_ID, first, -1, 0, payloads)[0]
+    return pack_entries(DIGESTER, LEDGER_ID, first, -1, 0, payloads)[0]
 
 
 def _range(write_quorum: int = 3, first: int = 0, last: int = 5, **options: object) -> SegmentRead:

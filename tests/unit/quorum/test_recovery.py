@@ -42,6 +42,7 @@ from bkctl.types import (
     Segment,
     Versioned,
 )
+from tests.support.packing import pack_entries
 
 A, B, C, D = (BookieId(name) for name in "abcd")
 LEDGER_ID = LedgerId(5)
@@ -54,7 +55,7 @@ OPEN = LedgerMetadata(3, 3, 2, (Segment(EntryId(0), (A, B, C)),))
 
 def _entry(entry_id: int, lac: int) -> bytes:
     """Entries have 10 bytes each."""
-    (body,), _ = DIGESTER.pack_entries(LEDGER_ID, entry_id, lac, 10 * entry_id, [b"0123456789"])
+    (body,), _ = pack_entries(DIGESTER, LEDGER_ID, entry_id, lac, 10 * entry_id, [b"0123456789"])
     return body
 
 
@@ -134,7 +135,7 @@ def test_reads_go_to_the_whole_write_set_and_ahead_within_the_window() -> None:
 @pytest.mark.fault("F75")
 def test_no_read_starts_while_large_rewrites_are_not_stored() -> None:
     recovery = _reading()
-    (body,), _ = DIGESTER.pack_entries(LEDGER_ID, 4, 3, 40, [bytes(REWRITE_BYTES_MAX)])
+    (body,), _ = pack_entries(DIGESTER, LEDGER_ID, 4, 3, 40, [bytes(REWRITE_BYTES_MAX)])
     assert not _of(_read(recovery, 4, body), ReadForRecovery)
     recovery.stored(A, 4, 4)
     assert _of(recovery.stored(B, 4, 4), ReadForRecovery)

@@ -34,6 +34,7 @@ from bkctl.quorum.schedule import RoundRobinSchedule
 from bkctl.replicas import fragments
 from bkctl.replicas.lost_entries import ENTRY_ID_MAX, LostRange
 from bkctl.types import BookieId, DigestType, EntryId, LedgerId, LedgerMetadata, MetadataState, Segment
+from tests.support.packing import pack_entries
 from tests.support.sweeps import sweep
 from tests.unit.autorecovery.helpers import (
     evacuation_of,
@@ -467,7 +468,7 @@ async def test_the_end_is_never_before_a_known_lac(told_by: str) -> None:
         if told_by == "explicit LAC":
             it.cluster.bookies[keeps].explicit_lacs[it.ledger_id] = digester.pack_lac(it.ledger_id, 30)
         else:
-            (it.stored(keeps)[49],), _ = digester.pack_entries(it.ledger_id, 49, 30, 0, payloads(1, 49))
+            (it.stored(keeps)[49],), _ = pack_entries(digester, it.ledger_id, 49, 30, 0, payloads(1, 49))
         if told_by == "entry in limbo":
             it.fail_reads(keeps, DataUnknownError)
         for entry_id in range(20, 40):

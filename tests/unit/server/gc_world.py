@@ -17,13 +17,14 @@ from bkctl.metadata.store import MetadataStore
 from bkctl.server.lifecycle import BookieServer
 from bkctl.types import BookieId, DigestType, EntryId, LedgerId, LedgerMetadata, MetadataState, Segment
 from tests.support.embedded_bookie import KEY, Wire, metadata_store, running_bookie
+from tests.support.packing import pack_entries
 
 ME = "bookie-1"
 DIGESTER = Digester(DigestType.CRC32C, b"")
 
 
 def body(ledger_id: int, entry_id: int) -> bytes:
-    (packed,), _ = DIGESTER.pack_entries(ledger_id, entry_id, entry_id - 1, 0, [b"payload %d" % entry_id])
+    (packed,), _ = pack_entries(DIGESTER, ledger_id, entry_id, entry_id - 1, 0, [b"payload %d" % entry_id])
     return packed
 
 

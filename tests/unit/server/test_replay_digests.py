@@ -11,10 +11,11 @@ from bkctl.formats.entry import Digester
 from bkctl.formats.journal import JournalRecord, RecordKind
 from bkctl.server.replay_digests import check_digest
 from bkctl.types import DigestType
+from tests.support.packing import pack_entries
 from tests.unit.server.gc_world import ME, described
 
 METADATA = replace(described([ME]), digest_type=DigestType.MAC, password=b"secret")
-(INTACT,), _ = Digester.of(METADATA).pack_entries(7, 0, -1, 0, [b"payload"])
+(INTACT,), _ = pack_entries(Digester.of(METADATA), 7, 0, -1, 0, [b"payload"])
 TORN = INTACT[:-4] + bytes(4)
 
 

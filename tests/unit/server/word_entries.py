@@ -15,6 +15,7 @@ from tests.support.embedded_bookie import (
     Wire,
     read,
 )
+from tests.support.packing import pack_entries
 from tests.unit.server.gc_world import ME, described
 
 OK, FENCED = "EOK", "EFENCED"
@@ -40,7 +41,7 @@ def entries(words, ledger_id=7, digest=DigestType.CRC32C):
         entry_id = int(name[3:])
         lac = entry_id - 1 if name == word else -1
         payloads = [name.encode().ljust(40, b".")]
-        packed += Digester(digest, b"").pack_entries(ledger_id, entry_id, lac, 40 * entry_id, payloads)[0]
+        packed += pack_entries(Digester(digest, b""), ledger_id, entry_id, lac, 40 * entry_id, payloads)[0]
     return packed
 
 

@@ -15,6 +15,7 @@ from bkctl.storage.gc.reserve import RESERVE_NAME, ReserveFiles
 from bkctl.types import DigestType
 from tests.support.collection import delete_dead
 from tests.support.ledger_directory import KEY, Disk
+from tests.support.packing import pack_entries
 
 MIB = 1 << 20
 FILLER, DEAD, LIVE, OTHER, LONE, ELSEWHERE = range(6)
@@ -41,8 +42,8 @@ def disk(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Disk]:
 
 def put(disk: Disk, ledger_id: int, entry_id: int, digest: DigestType, size_bytes: int = 200) -> None:
     digester = Digester(digest, b"")
-    (empty,), _ = digester.pack_entries(ledger_id, entry_id, -1, 0, [b""])
-    (entry,), _ = digester.pack_entries(ledger_id, entry_id, -1, 0, [b"x" * (size_bytes - len(empty))])
+    (empty,), _ = pack_entries(digester, ledger_id, entry_id, -1, 0, [b""])
+    (entry,), _ = pack_entries(digester, ledger_id, entry_id, -1, 0, [b"x" * (size_bytes - len(empty))])
     if ledger_id not in disk.directory.ledgers:
         disk.directory.create_ledger(ledger_id, KEY)
     assert disk.directory.active.put(ledger_id, entry_id, entry)

@@ -16,6 +16,7 @@ from bkctl.storage.gc.records import Records
 from bkctl.storage.scrub.log_scan import LogScan
 from bkctl.types import DigestType
 from tests.support.ledger_directory import KEY, Disk
+from tests.support.packing import pack_entries
 from tests.unit.server.scrub.cluster import BadSectorFs
 
 LIVE, DELETED, UNKNOWN = 1, 2, 3
@@ -24,7 +25,7 @@ DIGESTS = pytest.mark.parametrize("digest", [DigestType.CRC32C, DigestType.MAC])
 
 
 def entry(ledger_id, entry_id, digest=DigestType.CRC32C, payload=b"x" * 10_000):
-    return Digester(digest, b"").pack_entries(ledger_id, entry_id, entry_id - 1, 0, [payload])[0][0]
+    return pack_entries(Digester(digest, b""), ledger_id, entry_id, entry_id - 1, 0, [payload])[0][0]
 
 
 class Log:

@@ -36,6 +36,7 @@ from bkctl.formats.request_v2 import (
 from bkctl.formats.result_code import ResultCode
 from bkctl.types import BookieId, DigestType
 from bkctl.wire.events import LongPollResponse
+from tests.support.packing import pack_entries
 from tests.support.polling import eventually_async
 from tests.unit.client.fake_bookie import B1, FakeBookie, kind_answer, serving, silence
 
@@ -208,7 +209,7 @@ async def test_deferred_adds_and_their_force_use_the_v3_connection() -> None:
     async with serving() as (bookie, pool):
         channel, sink = pool.channel(B1), Sink()
         channel.attach(1, sink)
-        bodies, _ = DIGESTER.pack_entries(1, 0, -1, 0, [b"a", b"b", b"c"])
+        bodies, _ = pack_entries(DIGESTER, 1, 0, -1, 0, [b"a", b"b", b"c"])
         channel.send_deferred_adds(1, 0, bodies, DIGESTER.master_key)
         await eventually_async(lambda: sink.stored == [0, 1, 2])
         await channel.force_ledger(1)

@@ -4,6 +4,7 @@ from contextlib import asynccontextmanager
 
 from bkctl.formats import request_v2 as v2
 from tests.support.embedded_bookie import KEY, OWN_DISK
+from tests.support.packing import pack_entries
 from tests.support.small_disks import MIB, SMALL_RESERVES, small_disks
 from tests.unit.server.gc_world import DIGESTER, ME, described, world
 
@@ -11,7 +12,7 @@ ENTRY_BYTES = 64 << 10
 
 
 def entry_of(ledger_id, entry_id):
-    (packed,), _ = DIGESTER.pack_entries(ledger_id, entry_id, entry_id - 1, 0, [bytes(ENTRY_BYTES)])
+    (packed,), _ = pack_entries(DIGESTER, ledger_id, entry_id, entry_id - 1, 0, [bytes(ENTRY_BYTES)])
     return packed
 
 

@@ -34,6 +34,7 @@ from bkctl.types import (
     Versioned,
 )
 from tests.support.embedded_bookie import metadata_store, running_bookie
+from tests.support.packing import pack_entries
 from tests.support.polling import eventually_async
 
 pytestmark = pytest.mark.simulated
@@ -46,7 +47,7 @@ DIGESTER = Digester(DigestType.CRC32C, PASSWORD)
 
 def stored(ledger_id: int, entry_id: int, size: int = 20) -> bytes:
     payload = bytes([entry_id % 251]) * size
-    (body,), _ = DIGESTER.pack_entries(ledger_id, entry_id, entry_id - 1, 0, [payload])
+    (body,), _ = pack_entries(DIGESTER, ledger_id, entry_id, entry_id - 1, 0, [payload])
     return body
 
 

@@ -18,6 +18,7 @@ from bkctl.server.scrub.service import Scrubber
 from bkctl.storage.fs import OsFs
 from bkctl.types import BookieId, DigestType, EntryId, LedgerId, LedgerMetadata, Segment
 from tests.support.embedded_bookie import OWN_DISK, Wire, metadata_store, peers_of, read, running_bookie
+from tests.support.packing import pack_entries
 from tests.support.polling import eventually_async
 
 PASSWORD = b"secret"
@@ -132,7 +133,7 @@ class Pair:
         await self.store.ledgers.create(metadata, LedgerId(ledger_id), creator_token=1)
         digester = Digester(digest, PASSWORD)
         entries = [
-            digester.pack_entries(ledger_id, n, n - 1, n * size, [bytes([n % 100 + 1]) * size])[0][0]
+            pack_entries(digester, ledger_id, n, n - 1, n * size, [bytes([n % 100 + 1]) * size])[0][0]
             for n in range(count)
         ]
         for node in (self.one, self.other):

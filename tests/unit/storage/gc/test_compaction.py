@@ -20,6 +20,7 @@ from bkctl.storage.index import EntryLogMetadataIndex
 from bkctl.types import DigestType
 from tests.support.collection import run_to_end
 from tests.support.ledger_directory import KEY, KIB, Disk, entry_of
+from tests.support.packing import pack_entries
 
 
 @pytest.fixture
@@ -374,7 +375,7 @@ def test_tombstones_are_bounded_and_survive_a_restart(
 
 def with_digest(digest: DigestType, entry_id: int, count: int = 1) -> list[bytes]:
     payloads = [bytes([entry_id + n]) * 900 for n in range(count)]
-    return Digester(digest, b"").pack_entries(1, entry_id, -1, 0, payloads)[0]
+    return pack_entries(Digester(digest, b""), 1, entry_id, -1, 0, payloads)[0]
 
 
 @pytest.fixture(params=[DigestType.CRC32C, DigestType.CRC32, DigestType.MAC, DigestType.DUMMY])

@@ -27,6 +27,7 @@ from bkctl.storage.journal.files import (
 )
 from bkctl.storage.journal.settings import JournalSettings
 from bkctl.storage.journal.writer import Journal
+from tests.support.packing import padding_record
 from tests.unit.storage.journal_records import NOW_MS, WAIT_S, record
 
 
@@ -567,7 +568,7 @@ def test_corruption_before_the_last_groups_is_distinguished_from_a_torn_tail(
 def test_a_record_that_a_kill_tore_is_not_replayed(tmp_path: Path, length_first: bool) -> None:
     """Its file is zeros behind what was written: they must not be taken for the rest of the record."""
     complete = record(0, b"A" * 200)
-    padding = journal_format.padding_record(512 + len(complete), 512)
+    padding = padding_record(512 + len(complete), 512)
     key = journal_format.ledger_key_record(0x12C, b"k" * 20)
     torn = record(7, b"B" * 400, ledger_id=0x12C) if length_first else key + record(7, ledger_id=0x12C)
     before = journal_format.header(6) + complete + padding
@@ -589,7 +590,7 @@ def test_a_torn_record_at_the_boundary_of_a_read_is_not_replayed(tmp_path: Path)
 def test_the_last_record_of_a_finished_flush_may_end_in_zeros(tmp_path: Path) -> None:
     for size_bytes in range(440, 500):  # at the end of a sector there is nothing to pad
         last = record(0, b"A" * size_bytes + bytes(5))
-        padding = journal_format.padding_record(512 + len(last), 512)
+        padding = padding_record(512 + len(last), 512)
         data = journal_format.header(6) + last + padding + bytes(4096)
         assert entry_ids(replay_of(tmp_path / "j", data)) == [0]
 
@@ -654,7 +655,7 @@ def test_a_mark_beyond_the_end_of_its_file_stops_the_start(tmp_path: Path) -> No
 def test_every_version_is_read(tmp_path: Path, version: int) -> None:
     header = {1: b"", 5: journal_format.header(5), 6: journal_format.header(6)}
     default = b"BKLG" + version.to_bytes(4)
-    padded = journal_format.padding_record(512 + len(record(0)), 512) if version >= 5 else b""
+    padded = padding_record(512 + len(record(0)), 512) if version >= 5 else b""
     data = header.get(version, default) + record(0) + padded + record(1) + bytes(100)
     assert entry_ids(replay_of(tmp_path / "j", data)) == [0, 1]
 
