@@ -6,7 +6,6 @@ have a "client_conf". Shell completion reads the file while the user waits, so t
 """
 
 import contextlib
-import fcntl
 import json
 import os
 import re
@@ -16,7 +15,7 @@ from pathlib import Path
 from typing import Any
 
 from bkctl.config.instances import KnownCluster, Pin, edit_known_clusters, known_cluster, lineage_of
-from bkctl.config.json_file import find_mistakes, intended_key, read_object, write_object
+from bkctl.config.json_file import find_mistakes, intended_key, locked, read_object, write_object
 from bkctl.errors import BadInputError, BkctlError, CorruptDataError, NotFoundError
 from bkctl.runtime.user_directories import user_directory
 
@@ -354,9 +353,7 @@ def edit_contexts() -> Iterator[Contexts]:
     Whatever the caller does not change stays in the file, including unknown keys.
     """
     path = contexts_path()
-    path.parent.mkdir(parents=True, exist_ok=True)
-    with path.with_suffix(".lock").open("w") as lock:
-        fcntl.flock(lock, fcntl.LOCK_EX)
+    with locked(path):
         document = _read_document(path)
         before, contexts = _parsed(document, path), _parsed(document, path)
         yield contexts

@@ -7,13 +7,12 @@
 """
 
 import contextlib
-import fcntl
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 from typing import NamedTuple, TypeVar
 
-from bkctl.config.json_file import read_object, write_object
+from bkctl.config.json_file import locked, read_object, write_object
 from bkctl.errors import CorruptDataError
 from bkctl.runtime.user_directories import user_directory
 
@@ -120,9 +119,7 @@ def _read(path: Path, kind: type[_Entry]) -> dict[str, _Entry]:
 
 @contextlib.contextmanager
 def _edit(path: Path, kind: type[_Entry]) -> Iterator[dict[str, _Entry]]:
-    path.parent.mkdir(parents=True, exist_ok=True)
-    with path.with_suffix(".lock").open("w") as lock:
-        fcntl.flock(lock, fcntl.LOCK_EX)
+    with locked(path):
         before = _read(path, kind)
         entries = dict(before)
         yield entries

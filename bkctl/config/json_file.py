@@ -1,7 +1,9 @@
 """Reads and rewrites the JSON files that a user may edit by hand."""
 
+import fcntl
 import json
 from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
@@ -44,6 +46,15 @@ def read_object(path: Path) -> dict[str, Any]:
 def write_object(path: Path, document: Mapping[str, Any], mode: int = 0o600, *, sync: bool = True) -> None:
     """Replace a file, or the target of a symbolic link. Raises OSError."""
     replace_file(path.resolve(), json.dumps(document, indent=2) + "\n", mode, sync=sync)
+
+
+@contextmanager
+def locked(path: Path) -> Iterator[None]:
+    """Exclude other processes that edit this file, and create its directory. Raises OSError."""
+    path.parent.mkdir(parents=True, exist_ok=True)
+    with path.with_suffix(".lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        yield
 
 
 def find_mistakes(document: Mapping[str, Any], types: Mapping[str, type], place: str) -> Iterator[str]:

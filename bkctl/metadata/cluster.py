@@ -74,7 +74,7 @@ async def init_cluster(tree: MetadataTree, root: str, layout: Layout) -> InitRes
     instance_id = str(uuid.uuid4())
     parent = root.rpartition("/")[0]
     if parent:
-        await _create_if_missing(tree, parent)
+        await create_if_missing(tree, parent)
     nodes = {
         root: b"",
         f"{root}/available": b"",
@@ -89,7 +89,7 @@ async def init_cluster(tree: MetadataTree, root: str, layout: Layout) -> InitRes
     found = await read_layout(tree, root)
     if found is not None:
         require_same_manager(found, layout, root)
-    created = [await _create_if_missing(tree, path, data) for path, data in nodes.items()]
+    created = [await create_if_missing(tree, path, data) for path, data in nodes.items()]
     return InitResult(await read_instance_id(tree, root) or instance_id, created=any(created))
 
 
@@ -149,9 +149,9 @@ async def format_cluster(tree: MetadataTree, root: str, layout: Layout) -> str:
             await _delete_subtree(tree, f"{root}/{name}")
     for name in ("underreplication/ledgers", "underreplication/locks", "underreplication/bkctl/versions"):
         await _delete_subtree(tree, f"{root}/{name}")
-    await _create_if_missing(tree, f"{root}/available/readonly")
+    await create_if_missing(tree, f"{root}/available/readonly")
     # Never delete LAYOUT, so that a run that resumes after an interruption does not have to guess it.
-    if not await _create_if_missing(tree, f"{root}/LAYOUT", layout_format.encode(layout)):
+    if not await create_if_missing(tree, f"{root}/LAYOUT", layout_format.encode(layout)):
         await tree.set(f"{root}/LAYOUT", layout_format.encode(layout), ANY_VERSION)
     await tree.create(f"{root}/INSTANCEID", instance_id.encode())
     return instance_id
@@ -207,7 +207,8 @@ async def require_no_live_bookies(tree: MetadataTree, root: str) -> None:
         raise RefusedError(f"{bookies_are} registered at {root} ({live[0]} …): stop them first")
 
 
-async def _create_if_missing(tree: MetadataTree, path: str, data: bytes = b"") -> bool:
+async def create_if_missing(tree: MetadataTree, path: str, data: bytes = b"") -> bool:
+    """Create a node with its parents, and return whether it was missing."""
     try:
         await tree.create(path, data, parents=True)
     except NodeExistsError:

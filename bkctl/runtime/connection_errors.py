@@ -4,8 +4,9 @@ import os
 import re
 import socket
 from collections.abc import Collection, Mapping
-from itertools import islice
 from typing import TypeVar
+
+from bkctl.runtime.text import first_of
 
 Name = TypeVar("Name", bound=str)
 
@@ -78,5 +79,4 @@ def not_responding(why: str, count: int = 1) -> str:
 
 def names(bookie_ids: Collection[str]) -> str:
     """List the first few bookies, followed by the number of the others."""
-    more = f" and {len(bookie_ids) - _NAMED_MAX} more" if len(bookie_ids) > _NAMED_MAX else ""
-    return ", ".join(islice(bookie_ids, _NAMED_MAX)) + more
+    return first_of(bookie_ids, _NAMED_MAX)

@@ -6,7 +6,8 @@ could move the cursor, rename the window or reverse a line.
 
 import codecs
 import re
-from itertools import pairwise
+from collections.abc import Collection
+from itertools import islice, pairwise
 
 _SECONDS = ((86_400, "d"), (3_600, "h"), (60, "m"), (1, "s"))
 _MARKS = (
@@ -88,6 +89,11 @@ def format_short_bytes(count: float) -> str:
     raise AssertionError("unreachable")
 
 
+def format_percent(share: float) -> str:
+    """Format a share with one decimal, such as 12.5% for 0.125."""
+    return f"{share:.1%}"
+
+
 def format_span(span_ms: float) -> str:
     """Format a duration with its two largest units, such as 45s, 3m20s, 5h or 2d4h."""
     seconds = int(max(span_ms, 0) // 1000)
@@ -106,3 +112,9 @@ def count_of(count: int, singular: str, plural: str = "") -> str:
     """
     plural = plural or re.sub("(?<=[^aeou])y$", "ie", singular) + "s"
     return f"{count:,} {singular if count == 1 else plural}"
+
+
+def first_of(items: Collection[object], limit: int) -> str:
+    """List the first `limit` items and count the others, such as "a, b and 3 more"."""
+    shown = ", ".join(map(str, islice(items, limit)))
+    return f"{shown} and {len(items) - limit:,} more" if len(items) > limit else shown

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from bkctl.errors import CorruptDataError, MetadataAccessError
 from bkctl.metadata.api import MetadataTree
 from bkctl.runtime.batches import batched
+from bkctl.runtime.text import first_of
 from bkctl.streams.discovery import HOME, binding_in, find_namespaces, read_outline, read_stream
 from bkctl.types import LedgerId
 
@@ -120,5 +121,4 @@ def _counted(noun: str, names: Collection[str]) -> str:
 
 def shortened(names: Collection[str]) -> str:
     """Join the first few names, and count the others."""
-    more = len(names) - _NAMES_SHOWN
-    return ", ".join(list(names)[:_NAMES_SHOWN]) + (f" and {more:,} more" if more > 0 else "")
+    return first_of(names, _NAMES_SHOWN)

@@ -8,12 +8,11 @@ names its cluster in the form of an expired mute, which earlier releases ignore.
 applies to any cluster at the URI.
 """
 
-import fcntl
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-from bkctl.config.json_file import find_mistakes, read_object, write_object
+from bkctl.config.json_file import find_mistakes, locked, read_object, write_object
 from bkctl.errors import CorruptDataError
 from bkctl.filters.quantities import parse_duration_ms
 from bkctl.runtime.user_directories import user_directory
@@ -57,9 +56,7 @@ def parse_mutes(mute: Sequence[str], unmute: Sequence[str], now_ms: int) -> Mute
 def change_mutes(uri: str, instance_id: str, changes: Mutes, now_ms: int) -> None:
     """Apply the result of `parse_mutes` to a cluster. Raises CorruptDataError and OSError."""
     path = mutes_path()
-    path.parent.mkdir(parents=True, exist_ok=True)
-    with path.with_suffix(".lock").open("w") as lock:
-        fcntl.flock(lock, fcntl.LOCK_EX)
+    with locked(path):
         document = _read(path)
         everywhere: dict[str, Mutes] = document["mutes"]
         instance_id = instance_id or _owner_of(everywhere.get(uri, {}))

@@ -37,7 +37,7 @@ from bkctl.quorum.missing_replicas import MissingReplicas
 from bkctl.quorum.schedule import RoundRobinSchedule
 from bkctl.runtime import running_time
 from bkctl.runtime.tasks import cancel
-from bkctl.runtime.text import count_of
+from bkctl.runtime.text import count_of, first_of
 from bkctl.types import INVALID_ENTRY_ID, BookieId, BookieIndex, EntryId, LedgerId, MetadataState
 
 LEDGERS_MAX = 10_000  # with a backlog
@@ -148,10 +148,8 @@ def _describe(backlogs: Collection[_Backlog]) -> str:
     entries = ", ".join(
         f"{bookie_id} lacks up to {count_of(count, 'entry')}" for bookie_id, count in sorted(counts.items())
     )
-    ledger_ids = list(dict.fromkeys(str(backlog.ledger_id) for backlog in backlogs))
-    ledgers = ", ".join(ledger_ids[:_NAMED_LEDGERS_MAX])
-    more = len(ledger_ids) - _NAMED_LEDGERS_MAX
-    return f"{entries} of ledger {ledgers}" + (f" and {more} more" if more > 0 else "")
+    ledger_ids = dict.fromkeys(backlog.ledger_id for backlog in backlogs)
+    return f"{entries} of ledger {first_of(ledger_ids, _NAMED_LEDGERS_MAX)}"
 
 
 class _BookieBackfill:

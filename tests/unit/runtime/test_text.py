@@ -1,9 +1,18 @@
 """Counts with their nouns."""
 
-from bkctl.runtime.text import count_of
+from bkctl.runtime.text import count_of, first_of
 
 
 def test_only_a_count_of_one_is_singular():
     assert [count_of(n, "entry") for n in (0, 1, 1200)] == ["0 entries", "1 entry", "1,200 entries"]
     assert [count_of(2, noun) for noun in ("day", "key", "bookie")] == ["2 days", "2 keys", "2 bookies"]
     assert [count_of(n, "key is", "keys are") for n in (1, 2)] == ["1 key is", "2 keys are"]
+
+
+def test_only_the_items_beyond_the_limit_are_counted():
+    assert [first_of(range(n), 2) for n in (0, 2, 3, 1202)] == [
+        "",
+        "0, 1",
+        "0, 1 and 1 more",
+        "0, 1 and 1,200 more",
+    ]

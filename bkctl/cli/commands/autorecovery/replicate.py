@@ -20,7 +20,7 @@ from bkctl.cli.shared.impact import assess_impact
 from bkctl.cli.shared.replica_moves import live_row_writer
 from bkctl.cli.traits import Traits
 from bkctl.errors import BkctlError, MetadataUnreachableError
-from bkctl.runtime.text import count_of
+from bkctl.runtime.text import count_of, first_of
 from bkctl.types import LedgerId
 
 _SHOWN = 5  # ledgers in a prompt
@@ -104,8 +104,7 @@ async def _replicate(uri: str, wanted: list[LedgerId], bytes_per_s: float) -> Co
 async def _confirm_closing(uri: str, closing: list[LedgerId]) -> None:
     """Ask for confirmation if writers may be fenced. Raises RefusedError."""
     if closing:
-        more = f" and {len(closing) - _SHOWN:,} more" if len(closing) > _SHOWN else ""
         confirm_change(
             f"fences and closes open ledgers with a lost bookie, unless their writers are active:"
-            f" {', '.join(map(str, closing[:_SHOWN]))}{more}{(await assess_impact(uri, closing)).users}"
+            f" {first_of(closing, _SHOWN)}{(await assess_impact(uri, closing)).users}"
         )

@@ -15,7 +15,7 @@ from bkctl.cli.shared.known_ledgers import DELETED, UNKNOWN, KnownLedger, known_
 from bkctl.cli.traits import Traits
 from bkctl.errors import BadInputError
 from bkctl.pulsar.topic_names import namespace
-from bkctl.runtime.text import format_bytes
+from bkctl.runtime.text import format_bytes, format_percent
 from bkctl.runtime.timestamps import iso_time
 
 if TYPE_CHECKING:
@@ -47,14 +47,10 @@ class By(enum.StrEnum):
     NAMESPACE = "namespace"
 
 
-def _percent(share: float) -> str:
-    return f"{share:.1%}"
-
-
 _LEDGER_COLUMNS = [
     Column("ledger_id"),
     Column("size_bytes", text=format_bytes),
-    Column("share", text=_percent),
+    Column("share", text=format_percent),
     Column("state"),
     Column("ctime"),
     Column("logs"),
@@ -64,7 +60,7 @@ _GROUP_COLUMNS = [
     Column("name"),
     Column("ledgers"),
     Column("size_bytes", text=format_bytes),
-    Column("share", text=_percent),
+    Column("share", text=format_percent),
 ]
 _LOG_COLUMNS = [
     Column("path"),

@@ -16,7 +16,7 @@ from bkctl.cli.standard_input import InputFile
 from bkctl.cli.traits import Traits
 from bkctl.errors import BadInputError, BookieHandleNotAvailableError, MetadataUnreachableError
 from bkctl.runtime.connection_errors import TIMEOUT_REASON, describe_unresponsive
-from bkctl.runtime.text import format_bytes
+from bkctl.runtime.text import format_bytes, format_percent
 
 if TYPE_CHECKING:
     from bkctl.monitoring.snapshot import Bookie, Snapshot
@@ -65,10 +65,6 @@ class _Use:
         return round(self.usable_bytes / self.bytes_per_day, 1)
 
 
-def _percent(share: float) -> str:
-    return f"{share:.1%}"
-
-
 def _growth(bytes_per_day: float) -> str:
     return f"{format_bytes(round(bytes_per_day))}/d"
 
@@ -81,9 +77,9 @@ def _columns(*, with_rates: bool) -> list[Column]:
         Column("total_bytes", text=format_bytes),
         Column("used_bytes", text=format_bytes),
         Column("free_bytes", text=format_bytes),
-        Column("used_ratio", text=_percent),
+        Column("used_ratio", text=format_percent),
         Column("usable_bytes", text=format_bytes),
-        Column("threshold_ratio", wide=True, text=_percent),
+        Column("threshold_ratio", wide=True, text=format_percent),
         Column("bytes_per_day", wide=not with_rates, text=_growth),
         Column("days_to_full", wide=not with_rates),
         Column("error", wide=True),

@@ -17,23 +17,19 @@ from bkctl.cli.run_admin import run_admin
 from bkctl.cli.shared.replica_moves import COLLECTS_GARBAGE, MOVE_RESULT_COLUMNS, MoveRows, NoGc, Rate
 from bkctl.cli.traits import Traits
 from bkctl.placement.balance import Disk, ReplicaMove
-from bkctl.runtime.text import count_of, format_bytes
+from bkctl.runtime.text import count_of, format_bytes, format_percent
 from bkctl.types import BookieId
 
 if TYPE_CHECKING:
     from bkctl.operations.bookies.rebalance import RebalancePlan
 
 
-def _percent(share: float) -> str:
-    return f"{share:.1%}"
-
-
 _PLAN_COLUMNS = [
     Column("bookie_id"),
     Column("state", words=("rw", "ro")),
     Column("total_bytes", text=format_bytes),
-    Column("used_ratio", text=_percent),
-    Column("expected_ratio", text=_percent),
+    Column("used_ratio", text=format_percent),
+    Column("expected_ratio", text=format_percent),
     Column("gives_bytes", text=format_bytes),
     Column("gets_bytes", text=format_bytes),
     Column("garbage_bytes", text=format_bytes),
@@ -108,7 +104,7 @@ def rebalance(
         confirm_change(
             f"moves replicas of {count_of(len(sizes), 'ledger')},"
             f" about {format_bytes(found.balance.size_bytes)};"
-            f" the disks are {_percent(found.skew)} apart, then {_percent(found.expected_skew)}"
+            f" the disks are {format_percent(found.skew)} apart, then {format_percent(found.expected_skew)}"
             + ("" if no_gc else COLLECTS_GARBAGE)
         )
     rows = MoveRows("ClusterRebalanceList", sizes)
@@ -194,8 +190,10 @@ def _report_imbalance(found: "RebalancePlan", disks: Mapping[BookieId, Disk], ma
         note("--max-bytes is reached, and there is more to move")
     elif apart <= max_skew:
         if not found.balance.moves:
-            note(f"nothing has to move: the disks are {_percent(apart)} apart")
+            note(f"nothing has to move: the disks are {format_percent(apart)} apart")
     elif found.passed_over:
         note("there are more ledgers to move: run the command again")
     else:
-        note(f"the disks stay {_percent(apart)} apart: no other closed ledger can move to an emptier one")
+        note(
+            f"the disks stay {format_percent(apart)} apart: no other closed ledger can move to an emptier one"
+        )

@@ -30,7 +30,7 @@ from bkctl.errors import (
     MetadataMigrationError,
     MetadataUnreachableError,
 )
-from bkctl.runtime.text import one_line
+from bkctl.runtime.text import first_of, one_line
 from bkctl.runtime.timestamps import now_ms
 
 if TYPE_CHECKING:
@@ -51,10 +51,7 @@ class Format(enum.StrEnum):
 
 
 def _subjects_text(subjects: list[str]) -> str:
-    limit = screen_limit(_SUBJECTS_SHOWN)
-    shown = ", ".join(subjects[:limit])
-    more = len(subjects) - limit
-    return f"{shown} and {more} more" if more > 0 else shown or "-"
+    return first_of(subjects, screen_limit(_SUBJECTS_SHOWN)) or "-"
 
 
 _COLUMNS = [
