@@ -2,8 +2,9 @@
 
 from collections.abc import Sequence
 
-from bkctl.bench.scratch import run_concurrently
+from bkctl.bench.scratch import AT_ONCE
 from bkctl.client.bookkeeper import BookKeeper
+from bkctl.runtime.tasks import for_each
 from bkctl.types import EntryId, LedgerId
 
 _READ_BACK_ENTRIES = 50_000  # larger ledgers are sampled in evenly spread ranges
@@ -37,7 +38,7 @@ async def checked(uri: str, ledger_ids: Sequence[int], entries: int, size: int) 
                     found += 1
             await reader.close()
 
-        await run_concurrently(map(check, ledger_ids))
+        await for_each(check, ledger_ids, AT_ONCE)
         stored = sum(counts)
         assert stored == entries, f"{entries} entries were acknowledged, the ledgers hold {stored}"
         return found
@@ -54,4 +55,4 @@ def pieces(count: int, limit: int) -> list[tuple[int, int]]:
 
 async def delete(uri: str, ledger_ids: Sequence[int]) -> None:
     async with await BookKeeper.connect(uri) as client:
-        await run_concurrently(client.delete_ledger(LedgerId(each)) for each in ledger_ids)
+        await for_each(client.delete_ledger, map(LedgerId, ledger_ids), AT_ONCE, finish_started=True)

@@ -32,6 +32,7 @@ from bkctl.errors import BkctlError
 from bkctl.formats.underreplication import Check
 from bkctl.metadata.store import MetadataStore
 from bkctl.replicas.checker import LedgerChecker
+from bkctl.runtime.tasks import run_all
 from bkctl.security.credentials import process_access
 from bkctl.server.identity import bookie_address, bookie_id_of
 from bkctl.types import BookieId
@@ -103,16 +104,9 @@ async def run_autorecovery(
         )
         auditor.statistics = metrics.auditor
         worker.statistics = fragment_replicator.statistics = metrics.worker
-        try:
-            async with asyncio.TaskGroup() as group:
-                if beside is not None:
-                    group.create_task(beside(store))
-                group.create_task(store.migration.run_unless_migrating(auditor.run))
-                group.create_task(store.migration.run_unless_migrating(GapCheck(gap_parts).run))
-                group.create_task(store.migration.run_unless_migrating(worker.run))
-                group.create_task(store.migration.run_unless_migrating(partial(keep_maintenance, store)))
-        except ExceptionGroup as errors:
-            raise errors.exceptions[0] from None
+        services = auditor.run, GapCheck(gap_parts).run, worker.run, partial(keep_maintenance, store)
+        others = [] if beside is None else [beside(store)]
+        await run_all([*others, *map(store.migration.run_unless_migrating, services)])
 
 
 def _checks(

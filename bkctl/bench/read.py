@@ -1,9 +1,11 @@
 """Measures reads of a ledger, in order or at random."""
 
+import asyncio
 import random
 import time
-from collections.abc import Callable, Coroutine, Iterable, Iterator
+from collections.abc import Callable, Coroutine, Iterator
 from dataclasses import replace
+from functools import partial
 from itertools import count as endless
 from typing import TYPE_CHECKING, Any
 
@@ -22,11 +24,10 @@ from bkctl.errors import NoSuchEntryError
 from bkctl.operations.ledgers.reading import open_reader
 from bkctl.operations.progress import ProgressCallback
 from bkctl.runtime.histogram import Histogram
+from bkctl.runtime.tasks import run_all, supervised
 from bkctl.types import EntryId, LedgerId
 
 if TYPE_CHECKING:
-    import asyncio
-
     from bkctl.client.reader import LedgerReader
 
 _SEED = 1  # so that each run reads the same entries
@@ -99,7 +100,9 @@ async def _read_all(
         )
     elif in_random_order:
         with load_progress(title, load, reading.measurement, progress) as show:
-            await _side_by_side(reading.readers(), show)
+            async with supervised(partial(_show_periodically, show)):
+                await run_all(reading.readers())
+            show()
     else:
         await drive(load, reading.measurement, reading.send, title, progress=progress)
     return reading.measurement, reading.payload_bytes
@@ -134,8 +137,6 @@ class _ReadWorkload:
 
     def send(self, number: int, count: int) -> "Iterator[tuple[asyncio.Future[Any], range]]":
         """Start the reads of these entries; see `drive`."""
-        import asyncio
-
         for first, numbers in self._batches(number, count):
             yield asyncio.ensure_future(self._read_batch(first, len(numbers))), numbers
 
@@ -177,21 +178,7 @@ class _ReadWorkload:
             self.payload_bytes += len(entry.payload)
 
 
-async def _side_by_side(works: Iterable[Coroutine[Any, Any, None]], show: Callable[[], None]) -> None:
-    """Run the coroutines concurrently and call `show` periodically. The first error cancels the rest."""
-    import asyncio
-
-    from bkctl.runtime.tasks import cancel
-
-    tasks = [asyncio.ensure_future(work) for work in works]
-    waiting = set(tasks)
-    try:
-        while waiting:
-            done, waiting = await asyncio.wait(
-                waiting, timeout=_SHOWN_INTERVAL_S, return_when=asyncio.FIRST_EXCEPTION
-            )
-            for task in done:
-                task.result()
-            show()
-    finally:
-        await cancel(tasks)
+async def _show_periodically(show: Callable[[], None]) -> None:
+    while True:
+        await asyncio.sleep(_SHOWN_INTERVAL_S)
+        show()

@@ -1,19 +1,19 @@
 """Measures adds to new ledgers, as fast as possible or at a fixed rate."""
 
+import asyncio
 import os
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 
 from bkctl.bench.load import Load, Measurement, drive, iso_now, replication
 from bkctl.bench.processes import Processes, describe_machine
-from bkctl.bench.scratch import run_concurrently, scratch_ledgers
+from bkctl.bench.scratch import AT_ONCE, scratch_ledgers
 from bkctl.operations.ledgers.create import NewLedger
 from bkctl.operations.progress import ProgressCallback
 from bkctl.runtime.histogram import Histogram
+from bkctl.runtime.tasks import for_each
 
 if TYPE_CHECKING:
-    import asyncio
-
     from bkctl.client.writer import LedgerWriter
 
 
@@ -45,7 +45,7 @@ async def measure_writes(
         measurement = await add(writers, payload, load, "adding", progress)
         row = measurement.result(measurement.latencies.count * size, "adds_per_s", "cpu_us_per_add")
         costs = processes.result(measurement.latencies.count)
-        await run_concurrently(writer.close() for writer in writers)
+        await for_each(lambda writer: writer.close(), writers, AT_ONCE, finish_started=True)
         metadata = writers[0].metadata
         summary = {
             "ledger_id": writers[0].ledger_id,

@@ -7,12 +7,12 @@ entries.
 
 import asyncio
 import logging
-from collections.abc import AsyncGenerator, Callable, Coroutine, Sequence
+from collections.abc import AsyncGenerator, Callable, Sequence
 from contextlib import aclosing
 from functools import partial
 from itertools import groupby
 from types import TracebackType
-from typing import Any, NamedTuple, Self, TypeVar, cast
+from typing import Any, NamedTuple, Self, cast
 
 from bkctl.client.ensemble.bookie_watcher import BookieWatcher
 from bkctl.client.read.dispatcher import ReadDispatcher
@@ -47,7 +47,7 @@ from bkctl.quorum.lac import NEGATIVE, Coverage, LacCoverage, lac_of_response
 from bkctl.quorum.reads import Entry, SegmentRead, changed_ensemble, entry_ids_between
 from bkctl.quorum.schedule import RoundRobinSchedule
 from bkctl.quorum.spans import Extent, ReadLimits
-from bkctl.runtime.tasks import cancel
+from bkctl.runtime.tasks import ConcurrentMap
 from bkctl.types import (
     INVALID_ENTRY_ID,
     BookieId,
@@ -71,8 +71,6 @@ _OUTAGE = (
 )
 
 log = logging.getLogger(__name__)
-
-T = TypeVar("T")
 
 
 class PollResult(NamedTuple):
@@ -544,7 +542,7 @@ class LedgerReader:
             except BookKeeperError as error:
                 return BookieIndex(index), error
 
-        async with aclosing(_as_completed([request(index) for index in range(len(ensemble))])) as responses:
+        async with ConcurrentMap(request, range(len(ensemble)), len(ensemble), ordered=False) as responses:
             async for response in responses:
                 yield response
 
@@ -691,18 +689,6 @@ def _read_failure(ledger_id: LedgerId, error: BookKeeperError | None) -> BookKee
     if isinstance(error, ClientClosedError | RequestTimeoutError | UnauthorizedAccessError):
         return error
     return ReadError(f"ledger {ledger_id}: too few bookies reported its last add confirmed: {error}")
-
-
-async def _as_completed(coroutines: list[Coroutine[Any, Any, T]]) -> AsyncGenerator[T, None]:
-    """Yield results in order of completion, and cancel the remaining coroutines on exit."""
-    running = {asyncio.create_task(coroutine) for coroutine in coroutines}
-    try:
-        while running:
-            done, running = await asyncio.wait(running, return_when=asyncio.FIRST_COMPLETED)
-            for task in done:
-                yield task.result()
-    finally:
-        await cancel(running)
 
 
 def reject_unfinished_import(ledger_id: LedgerId, metadata: LedgerMetadata) -> None:

@@ -1,6 +1,5 @@
 """Queries the bookies of a ledger for its state, without fencing or changing it."""
 
-import asyncio
 from collections.abc import Iterable
 from dataclasses import replace
 
@@ -19,6 +18,7 @@ from bkctl.formats.service_info import ADMIN_GRPC
 from bkctl.inspection.facts import BookieStatus, LacResponse, validate_metadata
 from bkctl.quorum.lac import NEGATIVE
 from bkctl.replicas.reader import NO_RESPONSE
+from bkctl.runtime.tasks import map_concurrently
 from bkctl.types import INVALID_ENTRY_ID, BookieId, LedgerId, LedgerMetadata, Versioned
 
 BOOKIES_AT_ONCE = 16
@@ -52,17 +52,15 @@ async def query_bookies(
 ) -> dict[BookieId, BookieStatus]:
     """Query each bookie, with `fences` also for whether the ledger is fenced. Raises MetadataStoreError."""
     sets = await client.metadata.registration.sets()
-    gate = asyncio.Semaphore(BOOKIES_AT_ONCE)
 
     async def ask(bookie_id: BookieId) -> BookieStatus:
-        async with gate:
-            answer, lac, last, error = await query_lac(client, ledger_id, bookie_id, digester)
-            status = BookieStatus(bookie_id, sets.state_of(bookie_id), answer, lac, last, error=error)
-            if fences and answer is not LacResponse.SILENT:
-                return await _with_admin_state(client, ledger_id, status)
-            return status
+        answer, lac, last, error = await query_lac(client, ledger_id, bookie_id, digester)
+        status = BookieStatus(bookie_id, sets.state_of(bookie_id), answer, lac, last, error=error)
+        if fences and answer is not LacResponse.SILENT:
+            return await _with_admin_state(client, ledger_id, status)
+        return status
 
-    found = await asyncio.gather(*map(ask, dict.fromkeys(bookie_ids)))
+    found = await map_concurrently(ask, dict.fromkeys(bookie_ids), BOOKIES_AT_ONCE)
     return {answer.bookie_id: answer for answer in found}
 
 

@@ -10,7 +10,7 @@ from bkctl.formats.entry import Digester
 from bkctl.inspection.bookie_status import query_lac
 from bkctl.inspection.facts import LacResponse
 from bkctl.runtime import running_time
-from bkctl.runtime.batches import batched
+from bkctl.runtime.tasks import map_concurrently
 from bkctl.types import BookieId, LedgerId, LedgerMetadata
 
 _LEDGERS_AT_ONCE = 64
@@ -66,7 +66,5 @@ async def read_current_lacs(
         beyond = 0 if highest is None else max(last_stored[ledger_id] - highest, 0)
         return CurrentLac(highest, len(lacs), frozenset(unresponsive.intersection(segment.ensemble)), beyond)
 
-    found: dict[LedgerId, CurrentLac] = {}
-    for batch in batched([each for each in ledgers if ledgers[each].segments], _LEDGERS_AT_ONCE):
-        found.update(zip(batch, await asyncio.gather(*map(read, batch)), strict=True))
-    return found
+    ledger_ids = [each for each in ledgers if ledgers[each].segments]
+    return dict(zip(ledger_ids, await map_concurrently(read, ledger_ids, _LEDGERS_AT_ONCE), strict=True))

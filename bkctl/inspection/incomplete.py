@@ -8,11 +8,12 @@ import asyncio
 import random
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Sequence
+from functools import partial
 
 from bkctl.client.transport.pool import BookiePool
 from bkctl.errors import BookKeeperError
 from bkctl.quorum.lac import NEGATIVE
-from bkctl.runtime.batches import batched
+from bkctl.runtime.tasks import ConcurrentMap
 from bkctl.types import BookieId, LedgerId
 
 _LEDGERS_MAX = 500  # of a bookie: enough to notice that it lacks something of one in a hundred
@@ -52,11 +53,11 @@ async def find_incomplete_bookies(pool: BookiePool, sample: LedgerSample) -> fro
     """Return the bookies that may lack entries of a ledger in the sample."""
 
     async def lacks_any(bookie_id: BookieId, ledger_ids: Sequence[LedgerId]) -> bool:
-        for some in batched(ledger_ids, _REQUESTS_AT_ONCE):
-            if any(
-                await asyncio.gather(*(may_lack_entries(pool, bookie_id, ledger_id) for ledger_id in some))
-            ):
-                return True
+        ask = partial(may_lack_entries, pool, bookie_id)
+        async with ConcurrentMap(ask, ledger_ids, _REQUESTS_AT_ONCE) as responses:
+            async for may_lack in responses:
+                if may_lack:
+                    return True
         return False
 
     found = await asyncio.gather(*(lacks_any(*asked) for asked in sample.by_bookie.items()))

@@ -30,6 +30,7 @@ from bkctl.replicas.checker import (
     StripeReport,
     list_timeout_ms,
 )
+from bkctl.runtime.tasks import for_each
 from bkctl.types import BookieId, BookieIndex, LedgerId, LedgerMetadata
 
 _LONG_LISTS_AT_ONCE = 2  # the longest ones take 100 to 300 MB each
@@ -132,18 +133,17 @@ async def _survey_bookies(
     for position, replica in enumerate(replicas):
         positions.setdefault(replica.bookie_id, []).append(position)
     is_long = RoundRobinSchedule.of(metadata).striped and entries > _LONG_LEDGER_ENTRIES
-    limit = asyncio.Semaphore(_LONG_LISTS_AT_ONCE if is_long else BOOKIES_AT_ONCE)
     given_up = LossRecord.of(metadata).entries
 
-    async def survey(bookie_id: BookieId, own: list[int]) -> None:
+    async def survey(bookie_id: BookieId) -> None:
+        own = positions[bookie_id]
         status, stripes = ledger.statuses[bookie_id], [replicas[position].stripe for position in own]
         if status.response is LacResponse.SILENT:
             reports = [StripeReport(None, error=status.error or "silent")] * len(own)
         else:
-            async with limit:
-                reports = await checker.survey(
-                    ledger.ledger_id, metadata, ledger.last_entry_id, bookie_id, stripes, sampling
-                )
+            reports = await checker.survey(
+                ledger.ledger_id, metadata, ledger.last_entry_id, bookie_id, stripes, sampling
+            )
         for position, report in zip(own, reports, strict=True):
             replica = replicas[position]
             extra = report.beyond if beyond and replica.segment == len(metadata.segments) - 1 else 0
@@ -164,7 +164,7 @@ async def _survey_bookies(
         read_timeout_ms=list_timeout_ms(client.settings.read_timeout_ms, entries),
     ) as lists:
         checker = LedgerChecker(client, lists, backoff=SINGLE_CHECK)
-        await asyncio.gather(*(survey(bookie_id, own) for bookie_id, own in positions.items()))
+        await for_each(survey, positions, _LONG_LISTS_AT_ONCE if is_long else BOOKIES_AT_ONCE)
     return replace(ledger, replicas=replicas)
 
 

@@ -34,7 +34,8 @@ from bkctl.localcluster.state import (
 )
 from bkctl.localcluster.tls import bookie_conf
 from bkctl.runtime import running_time
-from bkctl.runtime.tasks import cancel
+from bkctl.runtime.backoff import Backoff
+from bkctl.runtime.tasks import cancel, run_all
 from bkctl.security.child_process import child_bkctl
 
 BOOKIES_MAX = 100
@@ -227,16 +228,14 @@ class LocalCluster:
         """Start the bookies. Raises BookieStartError, and leaves running those that have started."""
         self._require_space()
         with_cookie = await self._init_metadata()
-        try:
-            async with asyncio.TaskGroup() as tasks:
-                for bookie in self.bookies:
-                    # Without any cookie the store is the likelier cause, which the bookies report themselves.
-                    if with_cookie and bookie.bookie_id not in with_cookie and bookie.is_formatted:
-                        self._report(f"bookie {bookie.bookie_id} was decommissioned, and is not started")
-                    else:
-                        tasks.create_task(self._start(bookie))
-        except BaseExceptionGroup as group:
-            raise group.exceptions[0] from None
+        starting = []
+        for bookie in self.bookies:
+            # Without any cookie the store is the likelier cause, which the bookies report themselves.
+            if with_cookie and bookie.bookie_id not in with_cookie and bookie.is_formatted:
+                self._report(f"bookie {bookie.bookie_id} was decommissioned, and is not started")
+            else:
+                starting.append(bookie)
+        await run_all(map(self._start, starting))
 
     async def _start(self, bookie: LocalBookie) -> None:
         took_s = await bookie.start()
@@ -289,18 +288,18 @@ class LocalCluster:
         return self.bookies[-1]
 
     async def _supervise(self, bookie: LocalBookie, changed: Callable[[], None]) -> None:
-        delay_s = _RESTART_DELAY_S_MIN
+        backoff = Backoff(_RESTART_DELAY_S_MIN, _RESTART_DELAY_S_MAX)
         while True:
             began = time.monotonic()
             code = await bookie.wait()
             changed()
             if time.monotonic() - began > _PROVEN_AFTER_S:
-                delay_s = _RESTART_DELAY_S_MIN
+                backoff.reset()
+            delay_s = backoff.take()
             self._report(
                 f"bookie {bookie.bookie_id} exited ({describe_exit(code)}); restarting it in {delay_s:g} s"
             )
             await asyncio.sleep(delay_s)
-            delay_s = min(2 * delay_s, _RESTART_DELAY_S_MAX)
             with contextlib.suppress(BookieStartError):  # the next iteration reports the exit
                 await self._start(bookie)
                 changed()

@@ -3,11 +3,11 @@
 Source: upstream ZKRegistrationManager, BookKeeperAdmin.
 """
 
-import asyncio
 import uuid
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 
 from bkctl.errors import (
     BadInputError,
@@ -24,7 +24,7 @@ from bkctl.formats.ledger_path import ManagerType, is_ledger_child, is_special_c
 from bkctl.metadata.api import ANY_VERSION, CreateOp, MetadataTree
 from bkctl.metadata.bookie_nodes import list_bookies, no_cluster
 from bkctl.metadata.flat_store import DEPTH_IN_USE, read_outline
-from bkctl.runtime.batches import batched
+from bkctl.runtime.tasks import for_each, map_concurrently
 from bkctl.runtime.text import count_of
 
 _INSTANCE_ID_BYTES_MAX = 256
@@ -221,20 +221,18 @@ async def _delete_subtree(tree: MetadataTree, path: str) -> None:
     if tree.is_flat:  # some descendants may lack a parent
         for depth in range(DEPTH_IN_USE, 0, -1):
             paths = await tree.descendants(path, depth)
-            for batch in batched(paths, _DELETED_AT_ONCE):
-                await asyncio.gather(*(_try_delete(tree, each) for each in batch))
+            await for_each(partial(_try_delete, tree), paths, _DELETED_AT_ONCE)
     if await _try_delete(tree, path):
         return
     try:
         names, _ = await tree.children(path)
     except NoNodeError:
         return
-    for batch in batched(names, _DELETED_AT_ONCE):
-        children = [f"{path}/{name}" for name in batch]
-        gone = await asyncio.gather(*(_try_delete(tree, child) for child in children))
-        for child, is_gone in zip(children, gone, strict=True):
-            if not is_gone:
-                await _delete_subtree(tree, child)
+    children = [f"{path}/{name}" for name in names]
+    gone = await map_concurrently(partial(_try_delete, tree), children, _DELETED_AT_ONCE)
+    for child, is_gone in zip(children, gone, strict=True):
+        if not is_gone:
+            await _delete_subtree(tree, child)
     await _delete_subtree(tree, path)  # another client may have added a child
 
 

@@ -17,7 +17,7 @@ from typing import NamedTuple, TypeVar
 from bkctl.errors import NodeExistsError, NoNodeError
 from bkctl.metadata.api import ANY_VERSION, MetadataTree
 from bkctl.metadata.retry import RetryPolicy
-from bkctl.runtime.batches import batched
+from bkctl.runtime.tasks import for_each
 from bkctl.types import LedgerId
 
 _FINISHED = b"finished"
@@ -100,8 +100,7 @@ class ImportProgress:
 
     async def _delete_records(self) -> None:
         paths = await self._retry(partial(self._tree.descendants, self._path, 1))
-        for batch in batched(paths, _DELETIONS_AT_ONCE):
-            await asyncio.gather(*map(self._delete, batch))
+        await for_each(self._delete, paths, _DELETIONS_AT_ONCE)
         await self._delete(self._path)
 
     async def _delete(self, path: str) -> None:

@@ -12,6 +12,7 @@ from typing import TypeVar
 from bkctl.errors import BkctlError, MetadataLostError, MetadataUnreachableError
 from bkctl.metadata.api import MetadataTree, SessionState
 from bkctl.runtime import running_time
+from bkctl.runtime.backoff import Backoff
 
 STORE_UNAVAILABLE = (MetadataUnreachableError, MetadataLostError)
 """The errors of a request without a response. A write may have taken effect nevertheless."""
@@ -36,7 +37,7 @@ class RetryPolicy:
         if limit_ms is not None:
             self._deadline_s = asyncio.get_running_loop().time() + limit_ms / 1000
         self._retries = retries
-        self._pause_s = RETRY_DELAY_S
+        self._backoff = Backoff(RETRY_DELAY_S, _PAUSE_S_MAX)
 
     async def call(self, operation: Callable[[], Awaitable[T]]) -> T:
         """Return the result of an operation, which may be invoked several times.
@@ -85,8 +86,7 @@ class RetryPolicy:
             async with running_time.timeout_at(self._deadline_s) as limit:
                 if self._tree.session_state is SessionState.CONNECTED:
                     self._tree.outage.begin(str(error))
-                    await asyncio.sleep(self._pause_s)
-                    self._pause_s = min(2 * self._pause_s, _PAUSE_S_MAX)
+                    await asyncio.sleep(self._backoff.take())
                 await self._tree.connected()
         except TimeoutError:
             raise error from None

@@ -1,6 +1,5 @@
 """Reads and writes the witnesses of one bookie's generation; `formats.shard_witnesses` explains them."""
 
-import asyncio
 from collections.abc import Awaitable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
@@ -11,6 +10,7 @@ from bkctl.formats.oxia import key_hash
 from bkctl.formats.shard_witnesses import Witness, WitnessLayout
 from bkctl.metadata.api import ANY_VERSION, MetadataTree, Node
 from bkctl.runtime.batches import batched
+from bkctl.runtime.tasks import for_each
 
 _READS_AT_ONCE = 500
 _WRITES_AT_ONCE = 32
@@ -113,8 +113,5 @@ class ShardWitnesses:
 
 
 async def _all(writes: Iterable[Awaitable[object]]) -> None:
-    """Run the writes in batches. A failed one ends first, so that it overlaps no later generation."""
-    for batch in batched(writes, _WRITES_AT_ONCE):
-        for result in await asyncio.gather(*batch, return_exceptions=True):
-            if isinstance(result, BaseException):
-                raise result
+    """Run the writes. After a failure, the started ones finish, so that none overlaps a later generation."""
+    await for_each(lambda write: write, writes, _WRITES_AT_ONCE, finish_started=True)

@@ -20,6 +20,7 @@ from bkctl.formats.underreplication import Check, UnderreplicatedLedger
 from bkctl.metadata.api import ANY_VERSION, CreateOp, DeleteOp, MetadataTree, Node, Stat, Watcher
 from bkctl.metadata.watcher import WatchTasks, event_watcher
 from bkctl.runtime.batches import batched
+from bkctl.runtime.tasks import map_concurrently
 from bkctl.types import BookieId, LedgerId, Versioned
 
 _DEPTH = 4  # levels of hexadecimal path components above a marker
@@ -121,10 +122,7 @@ class Underreplication:
                 return None
             return ledger_id, marker
 
-        found: list[ScannedMarker] = []
-        for batch in batched(ledger_ids, _READS_AT_ONCE):
-            found += filter(None, await asyncio.gather(*map(read, batch)))
-        return found
+        return list(filter(None, await map_concurrently(read, ledger_ids, _READS_AT_ONCE)))
 
     async def _marked_in_flat_store(self) -> list[LedgerId]:
         """List the markers by their level, because their parents may be missing and are not pruned."""
@@ -233,16 +231,14 @@ class Underreplication:
 
     async def locks(self) -> list[ReplicationLock]:
         """Return all replication locks with their holders."""
-        found: list[ReplicationLock] = []
         ledger_ids = sorted(await self.locked())
-        for batch in batched(ledger_ids, _READS_AT_ONCE):
-            nodes = await asyncio.gather(*(self._node(fmt.lock_path(self._root, i)) for i in batch))
-            found += [
-                ReplicationLock(ledger_id, _name(node.data), node.stat.ctime_ms, node.stat.owner)
-                for ledger_id, node in zip(batch, nodes, strict=True)
-                if node is not None
-            ]
-        return found
+        paths = (fmt.lock_path(self._root, ledger_id) for ledger_id in ledger_ids)
+        nodes = await map_concurrently(self._node, paths, _READS_AT_ONCE)
+        return [
+            ReplicationLock(ledger_id, _name(node.data), node.stat.ctime_ms, node.stat.owner)
+            for ledger_id, node in zip(ledger_ids, nodes, strict=True)
+            if node is not None
+        ]
 
     async def lock_holder(self, ledger_id: LedgerId) -> tuple[str, int] | None:
         """Return a lock's holder ("" if unnamed) and acquisition time in ms, or None if there is no lock."""

@@ -26,6 +26,7 @@ from bkctl.monitoring.snapshot import Event, Replication, ReplicationMarker, Sev
 from bkctl.monitoring.sources.replication import read_replication
 from bkctl.runtime import running_time
 from bkctl.runtime.batches import batched
+from bkctl.runtime.tasks import map_concurrently
 from bkctl.types import LedgerId
 
 LEDGERS_MAX = 1_000
@@ -166,8 +167,5 @@ async def _ctimes(tree: MetadataTree, parent: str) -> list[tuple[str, int]]:
         names = [name for name in (await tree.children(parent))[0] if name not in _NOT_BOOKIES]
     except NoNodeError:
         return []
-    found = []
-    for batch in batched(names, _AT_ONCE):
-        stats = await asyncio.gather(*(tree.exists(f"{parent}/{name}") for name in batch))
-        found += [(name, stat.ctime_ms) for name, stat in zip(batch, stats, strict=True) if stat is not None]
-    return found
+    stats = await map_concurrently(tree.exists, (f"{parent}/{name}" for name in names), _AT_ONCE)
+    return [(name, stat.ctime_ms) for name, stat in zip(names, stats, strict=True) if stat is not None]

@@ -9,7 +9,7 @@ counts as a topic.
 
 import asyncio
 import heapq
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from typing import NamedTuple, Self, TypeVar
 
 from bkctl.errors import CorruptDataError, MetadataLostError, NotFoundError, RefusedError
@@ -28,6 +28,8 @@ from bkctl.pulsar.managed_ledgers import (
 from bkctl.pulsar.metadata_roots import MetadataRoot
 from bkctl.pulsar.retention import Retention, decode_retention
 from bkctl.pulsar.unknown_metadata import Decoder, UnknownHandler, UnknownMetadataError, decode_known
+from bkctl.runtime.batches import batched
+from bkctl.runtime.tasks import map_concurrently
 
 _TOPICS = "managed-ledgers"
 _SCHEMAS = "schemas"
@@ -191,8 +193,8 @@ class Catalogue:
             exists_somewhere |= bool(parents or unknown)
             if unknown:
                 yield [_unknown_node(root, path) for path in unknown]
-            for parent_paths in _batches(parents):
-                for batch in _batches(await walk.below(parent_paths)):
+            for parent_paths in batched(parents, _READS_AT_ONCE):
+                for batch in batched(await walk.below(parent_paths), _READS_AT_ONCE):
                     found = await asyncio.gather(*(self._topic_or_error(walk, path) for path in batch))
                     yield [topic for topic in found if topic is not None]
             top = await root.exists(_TOPICS)
@@ -271,7 +273,7 @@ class Catalogue:
             walk, waiting = await root.for_walk(_SCHEMAS), [_SCHEMAS]
             while waiting:
                 parents = []
-                for batch in _batches(waiting):
+                for batch in batched(waiting, _READS_AT_ONCE):
                     for path, node in zip(batch, await asyncio.gather(*map(walk.get, batch)), strict=True):
                         if node is None or node.stat.child_count:
                             parents.append(path)
@@ -346,14 +348,13 @@ async def _topic_parents(root: MetadataRoot, start: str) -> tuple[list[str], lis
     level = await root.below([start])
     while level:
         inner: list[str] = []
-        for batch in _batches(level):
-            for path, node in zip(batch, await asyncio.gather(*map(root.get, batch)), strict=True):
-                has_value = node is not None and bool(node.data)
-                is_parent = topic_names.is_parent(path.removeprefix(f"{_TOPICS}/"))
-                if has_value or (not is_parent and path.count("/") >= _PARENT_DEPTH_MAX):
-                    unknown.append(path)
-                else:
-                    (parents if is_parent else inner).append(path)
+        for path, node in zip(level, await map_concurrently(root.get, level, _READS_AT_ONCE), strict=True):
+            has_value = node is not None and bool(node.data)
+            is_parent = topic_names.is_parent(path.removeprefix(f"{_TOPICS}/"))
+            if has_value or (not is_parent and path.count("/") >= _PARENT_DEPTH_MAX):
+                unknown.append(path)
+            else:
+                (parents if is_parent else inner).append(path)
         level = await root.below(inner)
     return sorted(parents), unknown
 
@@ -368,7 +369,3 @@ def _describe_node(root: MetadataRoot, path: str) -> str:
 
 def _unknown_node(root: MetadataRoot, path: str) -> UnknownMetadataError:
     return UnknownMetadataError(_describe_node(root, path))
-
-
-def _batches(paths: Sequence[str]) -> Iterator[Sequence[str]]:
-    return (paths[first : first + _READS_AT_ONCE] for first in range(0, len(paths), _READS_AT_ONCE))

@@ -19,7 +19,7 @@ Any unreadable or unknown metadata aborts the search without a result.
 import asyncio
 from array import array
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from bkctl.errors import (
     BkctlError,
@@ -34,13 +34,12 @@ from bkctl.pulsar.catalogue import Catalogue
 from bkctl.pulsar.owners import Owner, describe_owner, owner_of
 from bkctl.pulsar.reference_check import ReferenceChecker
 from bkctl.pulsar.references import compacted_references, list_references
-from bkctl.runtime.batches import batched
+from bkctl.runtime.tasks import map_concurrently
 from bkctl.runtime.timestamps import is_older
 from bkctl.types import LedgerId, LedgerMetadata
 
 _READS_AT_ONCE = 64
 
-T = TypeVar("T")
 
 LastEntryReader = Callable[[int], Awaitable[int]]
 """Returns the last entry of an unclosed ledger, or -1 if it has none. Raises BkctlError."""
@@ -133,7 +132,7 @@ class OrphanSearch:
         if before is None:
             return {i: each for i, each in found.items() if i in candidates}
         same = {i: each for i, each in found.items() if i in before and _is_same(before[i], each)}
-        dropped = await self._in_batches(self._is_dropped, same)
+        dropped = await map_concurrently(lambda i: self._is_dropped(i, same[i]), same, _READS_AT_ONCE)
         return {i: each for (i, each), is_dropped in zip(same.items(), dropped, strict=True) if is_dropped}
 
     async def of_known_topics(self, found: Mapping[int, UnreferencedLedger]) -> dict[int, UnreferencedLedger]:
@@ -142,11 +141,9 @@ class OrphanSearch:
         The others belong either to deleted topics, or to a stopped or idle cluster that has its own metadata
         store. The two cases cannot be distinguished.
         """
-        one_per_topic = {each.owner.topic: (ledger_id, each) for ledger_id, each in found.items()}
-        results = await self._in_batches(
-            lambda _, each: self._catalogue.has(str(each.owner.topic)), dict(one_per_topic.values())
-        )
-        is_known = dict(zip(one_per_topic, results, strict=True))
+        topics = dict.fromkeys(each.owner.topic for each in found.values())
+        results = await map_concurrently(self._catalogue.has, map(str, topics), _READS_AT_ONCE)
+        is_known = dict(zip(topics, results, strict=True))
         return {ledger_id: each for ledger_id, each in found.items() if is_known[each.owner.topic]}
 
     async def trimmed(self, found: Mapping[int, UnreferencedLedger]) -> dict[int, UnreferencedLedger]:
@@ -165,7 +162,7 @@ class OrphanSearch:
                 for topic in topics
             )
 
-        results = await self._in_batches(is_trimmed, found)
+        results = await map_concurrently(lambda i: is_trimmed(i, found[i]), found, _READS_AT_ONCE)
         return {i: each for (i, each), is_kept in zip(found.items(), results, strict=True) if is_kept}
 
     async def _listed(self) -> "array[int]":
@@ -233,7 +230,7 @@ class OrphanSearch:
                 self._left_out(f"{message} it grows: {error}")
                 return None
 
-        ends = await self._in_batches(with_end, found)
+        ends = await map_concurrently(lambda i: with_end(i, found[i]), found, _READS_AT_ONCE)
         return {ledger_id: each for ledger_id, each in zip(found, ends, strict=True) if each is not None}
 
     async def _require_no_other_cluster(
@@ -254,17 +251,6 @@ class OrphanSearch:
                     "would lose its ledgers; specify its metadata store with --also, or delete this ledger "
                     "if it is not needed"
                 )
-
-    async def _in_batches(
-        self,
-        check: Callable[[int, UnreferencedLedger], Awaitable[T]],
-        about: Mapping[int, UnreferencedLedger],
-    ) -> list[T]:
-        """Run a coroutine for each ledger in concurrent batches, and return the results in order."""
-        results: list[T] = []
-        for batch in batched([*about.items()], _READS_AT_ONCE):
-            results += await asyncio.gather(*(check(*item) for item in batch))
-        return results
 
     def _is_old(self, store_ms: int | None, broker_ms: int | None = None) -> bool:
         """Return whether something is old enough, given its creation time on one or both clocks."""

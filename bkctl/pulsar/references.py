@@ -1,6 +1,5 @@
 """Lists every ledger that Pulsar references from its topics, cursors, schemas and compactions."""
 
-import asyncio
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from itertools import chain
 from typing import NamedTuple
@@ -18,6 +17,7 @@ from bkctl.pulsar.managed_ledgers import COMPACTED_LEDGER, COMPACTION_CURSOR
 from bkctl.pulsar.owners import Owner
 from bkctl.pulsar.reference_check import ReferenceChecker
 from bkctl.pulsar.unknown_metadata import UnknownMetadataError
+from bkctl.runtime.tasks import map_concurrently
 
 _RETRIES = 5  # for a cursor that switches ledgers while it is being read
 _READS_AT_ONCE = 64
@@ -90,18 +90,16 @@ async def compacted_references(
 
     Raises BkctlError, in which case the list is incomplete.
     """
-    reads = asyncio.Semaphore(_READS_AT_ONCE)
 
     async def of(name: str) -> list[Reference]:
-        async with reads:
-            try:
-                ledger_ids = await _compacted(catalogue, checker, name)
-            except (CorruptDataError, UnknownMetadataError) as error:
-                on_unreadable(error)
-                return []
+        try:
+            ledger_ids = await _compacted(catalogue, checker, name)
+        except (CorruptDataError, UnknownMetadataError) as error:
+            on_unreadable(error)
+            return []
         return [Reference(each, Owner(owners.COMPACTED, name)) for each in ledger_ids]
 
-    return list(chain.from_iterable(await asyncio.gather(*map(of, topics))))
+    return list(chain.from_iterable(await map_concurrently(of, topics, _READS_AT_ONCE)))
 
 
 async def _compacted(catalogue: Catalogue, checker: ReferenceChecker, name: str) -> list[int]:

@@ -6,6 +6,7 @@ the next one if that is replaced. Comparing latencies cannot distinguish this fr
 
 import math
 
+from bkctl.runtime.backoff import Backoff
 from bkctl.types import BookieId
 
 _PERIOD_S_MIN, _PERIOD_S_MAX = 120.0, 3_600.0
@@ -16,15 +17,15 @@ class SlowBookieLimit:
 
     def __init__(self) -> None:
         self._bookie_id: BookieId | None = None
-        self._period_s = _PERIOD_S_MIN
+        self._period = Backoff(_PERIOD_S_MIN, _PERIOD_S_MAX)
         self._until_s = -math.inf
 
     def admit(self, bookie_id: BookieId, now_s: float) -> bool:
         """Return whether the bookie may be replaced now, and start its period if none is running."""
         if now_s >= self._until_s:
-            if now_s >= self._until_s + self._period_s:
-                self._period_s = _PERIOD_S_MIN
+            if now_s >= self._until_s + self._period.delay_s:
+                self._period.reset()
             elif bookie_id != self._bookie_id:
-                self._period_s = min(2 * self._period_s, _PERIOD_S_MAX)
-            self._bookie_id, self._until_s = bookie_id, now_s + self._period_s
+                self._period.double()
+            self._bookie_id, self._until_s = bookie_id, now_s + self._period.delay_s
         return bookie_id == self._bookie_id

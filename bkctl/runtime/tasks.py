@@ -1,9 +1,14 @@
-"""Helpers for asyncio tasks."""
+"""Helpers for asyncio tasks, and the bounded concurrent map."""
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
+import sys
+from collections import deque
+from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Iterable
 from contextlib import asynccontextmanager
-from typing import Any
+from typing import Any, Generic, Self, TypeVar
+
+T = TypeVar("T")
+R = TypeVar("R")
 
 
 async def cancel(tasks: Iterable["asyncio.Future[Any] | None"]) -> None:
@@ -39,3 +44,136 @@ async def supervised(monitor: Callable[[], Awaitable[object]]) -> AsyncIterator[
             raise
     if failures:
         raise failures.pop()
+
+
+class ConcurrentMap(Generic[T, R]):
+    """Calls a function for each item in a task. Enter it with `async with`, and iterate over the results.
+
+    At most `at_once` calls are running or have an unconsumed result, and an item is read only when its call
+    can start. A slow call therefore stalls the others, unless `ordered` is false, which yields the results in
+    the order of completion.
+
+    No call starts after one has failed. Its error is raised in place of its result, and an error of `items`
+    after the last result. Leaving the block cancels the remaining calls, and waits for them. With
+    `finish_started`, an error lets them finish instead, which suits changes that must not be interrupted.
+    """
+
+    def __init__(
+        self,
+        function: Callable[[T], Awaitable[R]],
+        items: Iterable[T] | AsyncIterable[T],
+        at_once: int,
+        *,
+        ordered: bool = True,
+        finish_started: bool = False,
+    ) -> None:
+        assert at_once > 0, at_once
+        self._function = function
+        self._items = aiter(items) if isinstance(items, AsyncIterable) else iter(items)
+        self._ordered, self._finish_started = ordered, finish_started
+        self._slots = asyncio.Semaphore(at_once)
+        self._calls: dict[asyncio.Future[R], None] = {}  # the unconsumed ones, as an ordered set
+        self._due: deque[asyncio.Future[R]] = deque()  # in the order of their results
+        self._changed = asyncio.Event()
+        self._is_stopping = False
+
+    async def __aenter__(self) -> Self:
+        self._starter = asyncio.create_task(self._start_calls())
+        self._starter.add_done_callback(lambda _: self._changed.set())
+        return self
+
+    async def __aexit__(self, _type: object, error: BaseException | None, _traceback: object) -> None:
+        self._is_stopping = True
+        tasks: list[asyncio.Future[Any]] = [self._starter, *self._calls]
+        try:
+            if self._finish_started and self._calls and isinstance(error, Exception):
+                await asyncio.wait(self._calls)
+        finally:
+            # A failed task refers to the frames that raised its error, so keeping it would create a cycle.
+            del self._starter
+            self._calls.clear()
+            self._due.clear()
+            await _cancel_once(tasks)
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> R:
+        while not (self._due and self._due[0].done()):
+            if self._starter.done() and not self._calls:
+                self._starter.result()
+                raise StopAsyncIteration
+            self._changed.clear()
+            await self._changed.wait()
+        del self._calls[self._due[0]]
+        self._slots.release()
+        return self._due.popleft().result()
+
+    async def _start_calls(self) -> None:
+        items = self._items
+        while await self._slots.acquire() and not self._is_stopping:
+            try:
+                item = await anext(items) if isinstance(items, AsyncIterator) else next(items)
+            except (StopIteration, StopAsyncIteration):
+                return
+            self._start_call(item)
+
+    def _start_call(self, item: T) -> None:
+        if not self._is_stopping:  # a call may have failed during the wait for this item
+            call = asyncio.ensure_future(self._function(item))
+            call.add_done_callback(self._on_done)
+            self._calls[call] = None
+            if self._ordered:
+                self._due.append(call)
+
+    def _on_done(self, call: "asyncio.Future[R]") -> None:
+        self._is_stopping |= call.cancelled() or call.exception() is not None
+        if not self._ordered and call in self._calls:
+            self._due.append(call)
+        self._changed.set()
+
+
+async def _cancel_once(tasks: "list[asyncio.Future[Any]]") -> None:
+    """Cancel the tasks as `cancel` does, but do not let another cancellation interrupt their cleanup."""
+    for task in tasks:
+        task.cancel()
+    finished, is_cancelled = asyncio.gather(*tasks, return_exceptions=True), False
+    while not all(task.done() for task in tasks):
+        try:
+            await asyncio.wait([finished])
+        except asyncio.CancelledError:
+            is_cancelled = True
+    if is_cancelled:
+        raise asyncio.CancelledError
+
+
+async def for_each(
+    function: Callable[[T], Awaitable[object]],
+    items: Iterable[T],
+    at_once: int,
+    *,
+    finish_started: bool = False,
+) -> None:
+    """Run a `ConcurrentMap` for its effects. A slow call stalls no other, and the first error is raised."""
+    async with ConcurrentMap(function, items, at_once, ordered=False, finish_started=finish_started) as calls:
+        async for _ in calls:
+            pass
+
+
+async def map_concurrently(
+    function: Callable[[T], Awaitable[R]], items: Iterable[T], at_once: int, *, finish_started: bool = False
+) -> list[R]:
+    """Run the calls as `for_each` does, and return their results in the order of `items`."""
+    results: dict[int, R] = {}
+
+    async def call(numbered: tuple[int, T]) -> None:
+        number, item = numbered
+        results[number] = await function(item)
+
+    await for_each(call, enumerate(items), at_once, finish_started=finish_started)
+    return [results[number] for number in range(len(results))]
+
+
+async def run_all(work: Iterable[Awaitable[object]]) -> None:
+    """Run all coroutines at once. The first error cancels the others, and is raised."""
+    await for_each(lambda each: each, work, sys.maxsize)

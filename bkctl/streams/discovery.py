@@ -4,7 +4,6 @@ DistributedLog keeps no list of namespaces: a namespace is any node whose data b
 So the store is searched breadth-first, without the subtrees that are large and cannot contain one.
 """
 
-import asyncio
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -12,6 +11,7 @@ from bkctl.errors import ConflictError, CorruptDataError, MetadataAccessError, N
 from bkctl.formats.rack_map import RACK_MAP_PATH
 from bkctl.metadata.api import MetadataTree, Node
 from bkctl.runtime.batches import batched
+from bkctl.runtime.tasks import map_concurrently
 
 if TYPE_CHECKING:
     from bkctl.formats.log_binding import Binding
@@ -160,7 +160,4 @@ async def _children_of(
             denied.append(parent or "/")
             return []
 
-    found: list[list[str]] = []
-    for batch in batched(parents, _READS_AT_ONCE):
-        found += await asyncio.gather(*map(children, batch))
-    return found
+    return await map_concurrently(children, parents, _READS_AT_ONCE)

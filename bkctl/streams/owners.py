@@ -4,15 +4,15 @@ DistributedLog leaves no trace of the stream in a ledger's metadata, so the look
 streams. In a store without streams it costs a few requests.
 """
 
-import asyncio
 import re
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from contextlib import suppress
+from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
 
 from bkctl.errors import CorruptDataError, MetadataAccessError
 from bkctl.metadata.api import MetadataTree
-from bkctl.runtime.batches import batched
+from bkctl.runtime.tasks import ConcurrentMap
 from bkctl.runtime.text import first_of
 from bkctl.streams.discovery import HOME, binding_in, find_namespaces, read_outline, read_stream
 from bkctl.types import LedgerId
@@ -58,13 +58,13 @@ async def stream_owners(
             outline = await read_outline(tree, root, namespace)
             bound = [path for path, node in outline.items() if binding_in(node.data)]
             homes = [path for path in outline if path.endswith(f"/{HOME}")]
-            for some in batched(homes, _STREAMS_AT_ONCE):
-                streams = await asyncio.gather(*(read_stream(tree, home) for home in some))
-                for home, nodes in zip(some, streams, strict=True):
+            async with ConcurrentMap(partial(read_stream, tree), homes, _STREAMS_AT_ONCE) as streams:
+                for home in homes:
+                    nodes = await anext(streams)
                     owners = owners_in(home, {path: node.data for path, node in nodes.items()}, bound)
                     found |= {i: owner for i, owner in owners.items() if wanted is None or i in wanted}
-                if wanted is not None and len(found) == len(wanted):
-                    return found
+                    if wanted is not None and len(found) == len(wanted):
+                        return found
     return found
 
 

@@ -26,7 +26,7 @@ from bkctl.metadata.api import Node as StoredNode
 from bkctl.metadata.clock import store_time_ms
 from bkctl.metadata.retry import STORE_UNAVAILABLE, RetryPolicy
 from bkctl.runtime.batches import batched
-from bkctl.runtime.tasks import cancel
+from bkctl.runtime.tasks import cancel, map_concurrently
 from bkctl.streams.segments import sorted_segments
 from bkctl.streams.transactions import VERSION, Change, StreamPaths, StreamVersions
 from bkctl.types import LedgerId, Versioned
@@ -189,10 +189,7 @@ class StreamStore:
             watcher = None  # it is already registered
             wanted = [n for n in names if is_segment_name(n) and _number(n) >= first_number - 1]
             try:
-                found: list[SegmentNode] = []
-                for some in batched(wanted, _READS_AT_ONCE):
-                    found += await asyncio.gather(*(self._segment(paths, n) for n in some))
-                return found
+                return await map_concurrently(partial(self._segment, paths), wanted, _READS_AT_ONCE)
             except NoNodeError:
                 continue
         raise ConflictError(f"the segments of stream {name} change faster than they can be read; try again")

@@ -19,6 +19,7 @@ from bkctl.autorecovery.statistics import AuditorStatistics
 from bkctl.client.bookkeeper import BookKeeper
 from bkctl.errors import BkctlError, MetadataStoreError
 from bkctl.metadata.underreplication import LostBookieDelay
+from bkctl.runtime.tasks import run_all
 from bkctl.types import BookieId
 
 _RETRY_S = 1.0
@@ -81,16 +82,8 @@ class Auditor:
                 await asyncio.sleep(_RETRY_S)
 
     async def _work(self) -> None:
-        try:
-            async with asyncio.TaskGroup() as group:
-                group.create_task(self._audit_loop())
-                group.create_task(self._sweep())
-                if self._checks is not None:
-                    group.create_task(self._checks.run())
-                if self._absences is not None:
-                    group.create_task(self._absences.run())
-        except ExceptionGroup as errors:  # the other tasks were cancelled
-            raise errors.exceptions[0] from None
+        checks = [each.run() for each in (self._checks, self._absences) if each is not None]
+        await run_all([self._audit_loop(), self._sweep(), *checks])
 
     async def _audit_loop(self) -> None:
         """Run an audit whenever one is due."""

@@ -17,7 +17,7 @@ from array import array
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from dataclasses import replace
 from heapq import merge
-from itertools import groupby, repeat, starmap
+from itertools import groupby, repeat
 from operator import itemgetter
 
 from bkctl.autorecovery.auditor.adherence import Placement
@@ -31,6 +31,7 @@ from bkctl.errors import (
 )
 from bkctl.replicas.checker import LedgerChecker, LedgerCheckResult
 from bkctl.runtime.batches import batched
+from bkctl.runtime.tasks import map_concurrently
 from bkctl.runtime.text import count_of
 from bkctl.runtime.timestamps import now_ms
 from bkctl.types import BookieId, LedgerId, LedgerMetadata
@@ -145,10 +146,7 @@ class BookieCheck:
                 log.warning("ledger %d cannot be marked: %s", ledger_id, error)
                 return False
 
-        count = 0
-        for some in batched(found, _WRITES_AT_ONCE):
-            count += sum(await asyncio.gather(*starmap(mark, some)))
-        return count
+        return sum(await map_concurrently(lambda each: mark(*each), found, _WRITES_AT_ONCE))
 
     async def sweep(self) -> int:
         """Remove the markers of deleted ledgers and of those whose bookies are back. Return how many."""
@@ -167,8 +165,7 @@ class BookieCheck:
 
         dropped = 0
         async for ledger_ids in self._underreplication.list_marked():
-            for batch in batched(ledger_ids, _CHECKS_AT_ONCE):
-                dropped += sum(await asyncio.gather(*map(drop, batch)))
+            dropped += sum(await map_concurrently(drop, ledger_ids, _CHECKS_AT_ONCE))
         return dropped
 
     async def _exists(self, ledger_id: LedgerId) -> bool:

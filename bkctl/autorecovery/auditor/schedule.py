@@ -14,6 +14,8 @@ from collections.abc import Awaitable, Callable, Collection, Mapping
 from bkctl.errors import BkctlError, MetadataStoreError
 from bkctl.formats.underreplication import Check
 from bkctl.metadata.underreplication import Underreplication
+from bkctl.runtime.backoff import Backoff
+from bkctl.runtime.tasks import run_all
 from bkctl.runtime.timestamps import now_ms
 
 _POLL_S = 60.0  # for the stored times, which an operator may reset
@@ -43,16 +45,14 @@ class CheckSchedule:
 
     async def run(self) -> None:
         """Run until cancelled. Raises MetadataStoreError."""
-        try:
-            async with asyncio.TaskGroup() as group:
-                for checks, work in self._works.items():
-                    if wanted := self._intervals_s.keys() & set(checks):
-                        group.create_task(self._repeat(wanted, checks, work))
-        except ExceptionGroup as errors:
-            raise errors.exceptions[0] from None
+        await run_all(
+            self._repeat(wanted, checks, work)
+            for checks, work in self._works.items()
+            if (wanted := self._intervals_s.keys() & set(checks))
+        )
 
     async def _repeat(self, wanted: Collection[Check], checks: Collection[Check], work: CheckTask) -> None:
-        first_repeat_s = _FIRST_REPEAT_S
+        backoff = Backoff(_FIRST_REPEAT_S, _REPEAT_S)
         while True:
             times = {check: await self._underreplication.last_check_ms(check) for check in wanted}
             wait_s = min(self._wait_s(check, checked_ms) for check, checked_ms in times.items())
@@ -67,8 +67,8 @@ class CheckSchedule:
             except BkctlError as error:
                 log.warning("a check of all ledgers failed and will be retried: %s", error)
             if not done:
-                await asyncio.sleep(_REPEAT_S if any(times.values()) else first_repeat_s)
-                first_repeat_s = min(2 * first_repeat_s, _REPEAT_S)
+                await asyncio.sleep(_REPEAT_S if any(times.values()) else backoff.delay_s)
+                backoff.double()
                 continue
             for check in checks:
                 await self._underreplication.set_last_check(check, now_ms())

@@ -19,11 +19,11 @@ Source: upstream LedgerFragmentReplicator.
 
 import asyncio
 import logging
-from collections.abc import Callable, Coroutine, Iterable
+from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
 from itertools import islice
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from bkctl.autorecovery.auditor.bookie_check import BookieCheck
 from bkctl.autorecovery.statistics import WorkerStatistics
@@ -54,6 +54,7 @@ from bkctl.replicas.fragments import (
     with_replacement_in,
 )
 from bkctl.replicas.sources import SegmentReader
+from bkctl.runtime.tasks import for_each
 from bkctl.runtime.timestamps import now_ms
 from bkctl.types import BookieId, EntryId, LedgerId, LedgerMetadata, Versioned
 
@@ -345,18 +346,17 @@ class FragmentReplicator:
             entries -= EntrySet.of_ranges(entries.step, (unreadable - excused).spans())
         missing = iter(entries - unreadable) if unreadable else fragment.entry_ids()
 
-        async def some() -> None:
+        async def copy_batch(batch: list[int]) -> None:
             nonlocal unreadable
-            while batch := list(islice(missing, sources.batch_entries)):
-                while batch:
-                    salvage = await self._copy_some(sources, target, batch)
-                    if salvage.corrupt or salvage.absent:
-                        unreadable |= EntrySet.of_ids(entries.step, salvage.corrupt + salvage.absent)
-                    decided = salvage.decided
-                    batch = [entry_id for entry_id in batch if entry_id not in decided]
+            while batch:
+                salvage = await self._copy_some(sources, target, batch)
+                if salvage.corrupt or salvage.absent:
+                    unreadable |= EntrySet.of_ids(entries.step, salvage.corrupt + salvage.absent)
+                decided = salvage.decided
+                batch = [entry_id for entry_id in batch if entry_id not in decided]
 
-        batches = entries.count // sources.batch_entries + 1
-        await run_concurrently(some() for _ in range(min(_BATCHES_AT_ONCE, batches)))
+        batches = iter(lambda: list(islice(missing, sources.batch_entries)), [])  # their size adapts
+        await for_each(copy_batch, batches, min(_BATCHES_AT_ONCE, entries.count // sources.batch_entries + 1))
         return unreadable
 
     async def _copy_some(self, sources: SegmentReader, target: BookieId, entry_ids: list[EntryId]) -> Salvage:
@@ -402,13 +402,3 @@ class _TargetRejectedError(Exception):
     def __init__(self, reason: BookKeeperError) -> None:
         super().__init__(str(reason))
         self.reason = reason
-
-
-async def run_concurrently(work: Iterable[Coroutine[Any, Any, None]]) -> None:
-    """Run the coroutines concurrently. The first error cancels the others, and is raised."""
-    try:
-        async with asyncio.TaskGroup() as group:
-            for one in work:
-                group.create_task(one)
-    except ExceptionGroup as errors:
-        raise errors.exceptions[0] from None

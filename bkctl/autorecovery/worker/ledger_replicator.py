@@ -26,13 +26,13 @@ from bkctl.autorecovery.worker.fragment_replicator import (
     FragmentReplicator,
     OpenFragmentRejectedError,
     UnreadableEntriesError,
-    run_concurrently,
 )
 from bkctl.autorecovery.worker.stray_replicas import adopt_stray_replica
 from bkctl.client.bookkeeper import BookKeeper
 from bkctl.errors import BkctlError, DataUnknownError, MetadataStoreError, ReadError
 from bkctl.replicas.checker import LedgerCheckResult, UnknownReplicasError
 from bkctl.replicas.fragments import LedgerFragment
+from bkctl.runtime.tasks import for_each
 from bkctl.runtime.timestamps import now_ms
 from bkctl.types import BookieId, EntryId, LedgerId, LedgerMetadata, MetadataState
 
@@ -152,28 +152,26 @@ class LedgerReplicator:
         A bookie that rejects the entries of an open segment is added to `rejecting`.
         """
         failed: dict[EntryId, BkctlError] = {}  # by segment, so that each attempt reports the same error
-        segments = groupby(
-            fragments, lambda fragment: fragment.segment
-        )  # a segment's replacements must differ
+        # A segment's fragments are filled in sequence, because their replacements must differ.
+        segments = (list(group) for _, group in groupby(fragments, lambda fragment: fragment.segment))
 
-        async def some() -> None:
-            for _, group in segments:
-                for fragment in list(group):
-                    try:
-                        await self._fragment_replicator.fill(ledger_id, metadata, fragment)
-                    except MetadataStoreError:
-                        raise
-                    except OpenFragmentRejectedError:
-                        rejecting.add(fragment.bookie_id)
-                    except BkctlError as error:
-                        store, no_source = self._client.metadata, isinstance(error, ReadError)
-                        if not (
-                            no_source
-                            and await adopt_stray_replica(store, self._bookie_check, ledger_id, fragment)
-                        ):
-                            failed.setdefault(fragment.segment.first_entry_id, error)
+        async def fill_segment(group: list[LedgerFragment]) -> None:
+            for fragment in group:
+                try:
+                    await self._fragment_replicator.fill(ledger_id, metadata, fragment)
+                except MetadataStoreError:
+                    raise
+                except OpenFragmentRejectedError:
+                    rejecting.add(fragment.bookie_id)
+                except BkctlError as error:
+                    store, no_source = self._client.metadata, isinstance(error, ReadError)
+                    if not (
+                        no_source
+                        and await adopt_stray_replica(store, self._bookie_check, ledger_id, fragment)
+                    ):
+                        failed.setdefault(fragment.segment.first_entry_id, error)
 
-        await run_concurrently(some() for _ in range(min(_SEGMENTS_AT_ONCE, len(fragments))))
+        await for_each(fill_segment, segments, _SEGMENTS_AT_ONCE)
         if failed:
             raise failed[min(failed)]
 

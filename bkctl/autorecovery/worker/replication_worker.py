@@ -15,11 +15,11 @@ from collections.abc import Collection
 
 from bkctl.autorecovery.session_guard import SessionGuard
 from bkctl.autorecovery.statistics import WorkerStatistics
-from bkctl.autorecovery.worker.fragment_replicator import run_concurrently
 from bkctl.autorecovery.worker.ledger_replicator import LedgerReplicator
 from bkctl.autorecovery.worker.queue import ReplicationQueue
 from bkctl.errors import BkctlError, MetadataStoreError, NoNodeError
 from bkctl.metadata.store import MetadataStore
+from bkctl.runtime.tasks import run_all
 from bkctl.types import BookieId, LedgerId
 
 _POLL_S = 2.0
@@ -69,7 +69,7 @@ class ReplicationWorker:
     async def _work(self) -> None:
         self._queue.in_progress.clear()
         self._still_locked = set(self._locked)
-        await run_concurrently([self._scan_loop(), *(self._serve() for _ in range(self._ledgers_at_once))])
+        await run_all([self._scan_loop(), *(self._serve() for _ in range(self._ledgers_at_once))])
 
     async def _scan_loop(self) -> None:
         """Keep the queue up to date."""

@@ -293,20 +293,15 @@ async def _check_bookies(
     uri: str, check_bookie: Callable[["BookieChannel", "RegistrationClient"], Awaitable[list[Check]]]
 ) -> list[Check]:
     """Run a check on each registered bookie."""
-    import asyncio
-
     from bkctl.client.factory import temporary_pool
+    from bkctl.runtime.tasks import map_concurrently
 
-    few = asyncio.Semaphore(_AT_ONCE)
     try:
         async with metadata_store(uri) as store, temporary_pool(store.registration.locate, 3_000) as pool:
-
-            async def one(bookie_id: BookieId) -> list[Check]:
-                async with few:
-                    return await check_bookie(pool.channel(bookie_id), store.registration)
-
             bookies = (await store.registration.sets()).registered
-            checks = await asyncio.gather(*map(one, sorted(bookies)))
+            checks = await map_concurrently(
+                lambda each: check_bookie(pool.channel(each), store.registration), sorted(bookies), _AT_ONCE
+            )
     except BkctlError as error:
         return [Check(CheckArea.TLS, "offer", CheckState.UNKNOWN, "bookies", str(error))]
     return [check for found in checks for check in found]

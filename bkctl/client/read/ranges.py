@@ -19,6 +19,7 @@ from bkctl.errors import BookKeeperError
 from bkctl.formats.entry import Digester
 from bkctl.quorum.reads import Groups, SegmentRead, replica_orders
 from bkctl.quorum.schedule import RoundRobinSchedule
+from bkctl.runtime.backoff import Backoff
 from bkctl.runtime.tasks import cancel
 from bkctl.types import BookieId, BookieIndex, EntryId, LedgerId
 
@@ -172,7 +173,7 @@ class _Requests:
     ) -> None:
         self._read = read
         self._request = request
-        self._slow_s = slow_s
+        self._backoff = Backoff(slow_s)
         self._loop = asyncio.get_running_loop()
         self._tasks: list[asyncio.Task[Groups]] = []
         self._woken: asyncio.Future[None] = self._loop.create_future()
@@ -185,7 +186,7 @@ class _Requests:
             self._speculate()
         try:
             while not self._read.done:
-                timer = self._loop.call_later(self._slow_s, self._wake)
+                timer = self._loop.call_later(self._backoff.delay_s, self._wake)
                 try:
                     await self._woken
                 finally:
@@ -208,7 +209,7 @@ class _Requests:
 
     def _speculate(self) -> None:
         self._send(self._read.speculate())
-        self._slow_s *= 2
+        self._backoff.double()
 
     def _send(self, groups: Groups) -> None:
         for index, entry_ids in groups.items():

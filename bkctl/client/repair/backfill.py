@@ -36,6 +36,7 @@ from bkctl.quorum.lac import NEGATIVE
 from bkctl.quorum.missing_replicas import MissingReplicas
 from bkctl.quorum.schedule import RoundRobinSchedule
 from bkctl.runtime import running_time
+from bkctl.runtime.backoff import Backoff
 from bkctl.runtime.tasks import cancel
 from bkctl.runtime.text import count_of, first_of
 from bkctl.types import INVALID_ENTRY_ID, BookieId, BookieIndex, EntryId, LedgerId, MetadataState
@@ -158,7 +159,7 @@ class _BookieBackfill:
     def __init__(self, sender: Backfill, bookie_id: BookieId) -> None:
         self._sender = sender
         self._bookie_id = bookie_id
-        self._wait_s = _RETRY_S
+        self._backoff = Backoff(_RETRY_S, _RETRY_S_MAX)
         self._failed: set[BookieId] = set()  # sources that did not respond to reads in this round
 
     async def run(self) -> None:
@@ -168,8 +169,7 @@ class _BookieBackfill:
             await self._round()
             if last_try:
                 return
-            await sender.pause(self._wait_s)
-            self._wait_s = min(2 * self._wait_s, _RETRY_S_MAX)
+            await sender.pause(self._backoff.take())
 
     async def _round(self) -> None:
         """Process each ledger's backlog once, stopping at the first failure."""
@@ -217,7 +217,7 @@ class _BookieBackfill:
             )
             if bodies:
                 await self._deliver(backlog, bodies)
-                self._wait_s = _RETRY_S
+                self._backoff.reset()
             if bodies:  # no source has the entries before them
                 start = min(bodies)
                 first = next((e for e in ids if e > start and e not in bodies), ids[-1] + 1)

@@ -7,6 +7,7 @@ from bkctl.client.ensemble.bookie_watcher import BookieWatcher
 from bkctl.client.transport.channel import BookieChannel
 from bkctl.errors import BkctlError
 from bkctl.quorum.adds import LedgerAdds
+from bkctl.runtime.backoff import Backoff
 from bkctl.types import BookieId
 
 RETRY_S_MAX = 30
@@ -32,7 +33,7 @@ class BookieRetry:
         self._chooser = chooser
         self._channels = channels
         self._lagging_bytes_max = lagging_bytes_max
-        self._wait_s = 0.0
+        self._backoff: Backoff | None = None
         self._due_s = 0.0
 
     def retry_is_due(self, now_s: float, interval_s: float) -> bool:
@@ -41,12 +42,12 @@ class BookieRetry:
         The delay between retries doubles, because some bookies fail repeatedly.
         """
         if not self._adds.absent:
-            self._wait_s = interval_s
+            self._backoff = None
             return False
         if now_s < self._due_s:
             return False
-        self._wait_s = min(2 * max(self._wait_s, interval_s), RETRY_S_MAX)
-        self._due_s = now_s + self._wait_s
+        self._backoff = self._backoff or Backoff(interval_s, RETRY_S_MAX)
+        self._due_s = now_s + self._backoff.double()
         return True
 
     async def retry(self, perform: Callable[..., None]) -> None:

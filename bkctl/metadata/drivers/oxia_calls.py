@@ -29,6 +29,7 @@ from bkctl.metadata.drivers.oxia_channel import OxiaChannel
 from bkctl.metadata.drivers.oxia_errors import Failure, NotInitializedError, error_of
 from bkctl.metadata.drivers.oxia_write_stream import Write, WriteStream
 from bkctl.runtime import connection_errors, running_time
+from bkctl.runtime.backoff import Backoff
 from bkctl.runtime.tasks import cancel
 from bkctl.runtime.threads import in_thread
 from bkctl.security.oxia_access import OxiaAccess, TlsKeys
@@ -87,7 +88,7 @@ class OxiaCalls:
 
         The timeout is longer if a server responds that it is not initialized yet.
         """
-        pause_s, reason = RETRY_S, ""
+        backoff, reason = Backoff(RETRY_S, RETRY_S_MAX), ""
         started_s, timeout_s = asyncio.get_running_loop().time(), self._timeout_s
         try:
             async with running_time.timeout(timeout_s) as limit:
@@ -101,8 +102,7 @@ class OxiaCalls:
                         if isinstance(error, NotInitializedError) and not limit.expired():
                             timeout_s = _INITIALIZATION_TIMEOUTS * self._timeout_s
                             limit.reschedule(started_s + timeout_s)
-                    await asyncio.sleep(pause_s)
-                    pause_s = min(2 * pause_s, RETRY_S_MAX)
+                    await asyncio.sleep(backoff.take())
         except TimeoutError as error:
             reason = reason or connection_errors.reason(error, late="no response")
         raise MetadataUnreachableError(

@@ -25,6 +25,7 @@ from bkctl.metadata.drivers.oxia_errors import (
     with_tls_advice,
 )
 from bkctl.runtime import running_time
+from bkctl.runtime.backoff import Backoff
 from bkctl.runtime.tasks import cancel
 from bkctl.security.oxia_access import OxiaAccess
 from bkctl.security.secrets import warn_once
@@ -137,7 +138,7 @@ class OxiaConnection(OxiaCalls):
         return {self.address, *(shard.leader for shard in self.shards.shards if shard.leader)}
 
     async def _follow(self, address: str, updates: _Updates | None) -> None:
-        loop, pause_s = asyncio.get_running_loop(), RETRY_S
+        loop, backoff = asyncio.get_running_loop(), Backoff(RETRY_S, RETRY_S_MAX)
         needed_s = loop.time()
         while not self._is_closed:
             try:
@@ -157,8 +158,7 @@ class OxiaConnection(OxiaCalls):
             elif loop.time() >= needed_s + _REMOVED_AFTER_S:
                 del self._followers[address]
                 return
-            pause_s = RETRY_S if has_worked else min(2 * pause_s, RETRY_S_MAX)
-            await asyncio.sleep(pause_s)
+            await asyncio.sleep(backoff.reset() if has_worked else backoff.double())
 
     def _report(self, address: str, shards: ShardMap | None) -> None:
         """Record the assignments of a server, or with None, that its stream has ended."""
@@ -187,13 +187,12 @@ class OxiaConnection(OxiaCalls):
 
     async def _check(self, shard: Shard) -> None:
         """Accept a reported shard and its leader once that commits a write, unless the reports end first."""
-        pause_s = RETRY_S
+        backoff = Backoff(RETRY_S, RETRY_S_MAX)
         while self._reporters(shard):
             if await self._commits(shard, self._timeout_s):
                 await self._replace_leader(shard)
             if self._reporters(shard):
-                await asyncio.sleep(pause_s)
-                pause_s = min(2 * pause_s, RETRY_S_MAX)
+                await asyncio.sleep(backoff.take())
         self._candidates.pop(shard, None)
 
     async def _replace_leader(self, shard: Shard) -> None:

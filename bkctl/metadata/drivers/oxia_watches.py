@@ -26,6 +26,7 @@ from bkctl.metadata.drivers.oxia_calls import RETRY_S, RETRY_S_MAX
 from bkctl.metadata.drivers.oxia_connection import OxiaConnection
 from bkctl.metadata.drivers.session import Change, WatchTable
 from bkctl.metadata.drivers.validation import parent_and_name
+from bkctl.runtime.backoff import Backoff
 
 _KINDS = {
     NotificationType.CREATED: EventKind.CREATED,
@@ -140,12 +141,11 @@ class OxiaWatches:
             raise
 
     async def _follow(self) -> None:
-        pause_s = RETRY_S
+        backoff = Backoff(RETRY_S, RETRY_S_MAX)
         while True:
             was_established = await self._follow_current_shards()
             self._wake_readers()
-            pause_s = RETRY_S if was_established else min(2 * pause_s, RETRY_S_MAX)
-            await asyncio.sleep(pause_s)
+            await asyncio.sleep(backoff.reset() if was_established else backoff.double())
 
     async def _follow_current_shards(self) -> bool:
         """Deliver notifications until a stream ends or the shards change. Return whether all were open."""

@@ -25,6 +25,7 @@ from bkctl.metadata.drivers.zookeeper_errors import NO_RESPONSE, NOT_EXECUTED, t
 from bkctl.metadata.drivers.zookeeper_multi_read import NODES_MIN, MultiRead, next_count, supports_multi_read
 from bkctl.metadata.drivers.zookeeper_session import ZooKeeperSession, session_number
 from bkctl.runtime import running_time
+from bkctl.runtime.backoff import Backoff
 
 _RETRY_S, _RETRY_S_MAX = 0.02, 0.5
 _VERSION_WAIT_S = 0.2  # if a server takes longer to report its version, single reads start meanwhile
@@ -278,15 +279,14 @@ class ZooKeeperTree(ZooKeeperSession):
         self, path: str, request: Callable[[], Awaitable[Any]], retryable: tuple[type[Exception], ...]
     ) -> Any:
         """Return the result of `request`, and retry it with backoff after the errors in `retryable`."""
-        pause_s = _RETRY_S
+        backoff = Backoff(_RETRY_S, _RETRY_S_MAX)
         try:
             async with running_time.timeout(self._session_timeout_ms / 1000):
                 while True:
                     try:
                         return await request()
                     except retryable:
-                        await asyncio.sleep(pause_s)
-                        pause_s = min(2 * pause_s, _RETRY_S_MAX)
+                        await asyncio.sleep(backoff.take())
         except TimeoutError as exc:
             raise self._unreachable(path) from exc
         except zk.KazooException as exc:

@@ -1,6 +1,5 @@
 """Reads the DistributedLog streams of a cluster for the live view: writers, rates and subscriber lag."""
 
-import asyncio
 import math
 import os
 import time
@@ -11,7 +10,7 @@ from bkctl.errors import BkctlError, NoNodeError
 from bkctl.formats.log_record import TXID_MAX
 from bkctl.metadata.store import MetadataStore
 from bkctl.monitoring.snapshot import StreamRow
-from bkctl.runtime.batches import batched
+from bkctl.runtime.tasks import map_concurrently
 from bkctl.streams.lock import owner_of
 from bkctl.streams.positions import Positions
 from bkctl.streams.retention import Upkeep
@@ -49,10 +48,7 @@ class StreamRows:
             if len(names) >= STREAMS_MAX:
                 del names[STREAMS_MAX:]
                 break
-        rows: list[StreamRow] = []
-        for batch in batched(names, _AT_ONCE):
-            rows += await asyncio.gather(*map(self._row, batch))
-        return tuple(rows)
+        return tuple(await map_concurrently(self._row, names, _AT_ONCE))
 
     async def _row(self, name: str) -> StreamRow:
         try:

@@ -13,7 +13,7 @@ Source: upstream BookKeeperAdmin.recoverBookieData. Upstream takes no lock, and 
 import asyncio
 import enum
 import logging
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
 from typing import NamedTuple
 
@@ -51,6 +51,7 @@ from bkctl.replicas.lost_entries import (
     find_unreadable,
     lost_ranges,
 )
+from bkctl.runtime.tasks import for_each
 from bkctl.runtime.timestamps import now_ms
 from bkctl.types import BookieId, EntryId, LedgerId, LedgerMetadata, MetadataState, Versioned
 
@@ -199,28 +200,22 @@ class Evacuation:
         for ledger_id in list(self._locked):
             await self._unlock(ledger_id)
         now_s = asyncio.get_running_loop().time()
-        due = iter([i for i in ledger_ids if self._not_before_s.get(i, 0) <= now_s])
-        try:
-            async with asyncio.TaskGroup() as group:
-                for _ in range(_LEDGERS_AT_ONCE):
-                    group.create_task(self._take(due, settle))
-        except ExceptionGroup as errors:  # the other tasks were cancelled
-            raise errors.exceptions[0] from None
+        due = [i for i in ledger_ids if self._not_before_s.get(i, 0) <= now_s]
+        await for_each(lambda ledger_id: self._take(ledger_id, settle), due, _LEDGERS_AT_ONCE)
 
-    async def _take(self, due: Iterator[LedgerId], settle: OnLedgerDone) -> None:
-        for ledger_id in due:
-            self._locked.add(ledger_id)
-            if not await self._underreplication.lock(ledger_id, self._holder):
-                self._locked.discard(ledger_id)
-                holder = await self._underreplication.lock_holder(ledger_id)
-                self._wait(
-                    ledger_id, _POLL_S, f"{holder[0] or 'a worker'} is re-replicating it" if holder else ""
-                )
-                continue
-            try:
-                await self._visit(ledger_id, settle)
-            finally:
-                await self._unlock(ledger_id)
+    async def _take(self, ledger_id: LedgerId, settle: OnLedgerDone) -> None:
+        self._locked.add(ledger_id)
+        if not await self._underreplication.lock(ledger_id, self._holder):
+            self._locked.discard(ledger_id)
+            holder = await self._underreplication.lock_holder(ledger_id)
+            self._wait(
+                ledger_id, _POLL_S, f"{holder[0] or 'a worker'} is re-replicating it" if holder else ""
+            )
+            return
+        try:
+            await self._visit(ledger_id, settle)
+        finally:
+            await self._unlock(ledger_id)
 
     async def _visit(self, ledger_id: LedgerId, settle: OnLedgerDone) -> None:
         try:

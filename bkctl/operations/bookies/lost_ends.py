@@ -24,7 +24,7 @@ from bkctl.quorum.lac import NEGATIVE, lac_of_response
 from bkctl.quorum.schedule import RoundRobinSchedule
 from bkctl.replicas.fragments import segments_with_ends
 from bkctl.replicas.sources import SegmentReader
-from bkctl.runtime.batches import batched
+from bkctl.runtime.tasks import ConcurrentMap
 from bkctl.types import BookieId, BookieIndex, EntryId, LedgerId, LedgerMetadata, MetadataState, Versioned
 
 _POLL_S = 1.0
@@ -124,18 +124,18 @@ class LedgerEndFinder:
         """Return the first of the `intact` entries that no bookie returns to a recovery, or None."""
         schedule, key = RoundRobinSchedule.of(metadata), Digester.of(metadata).master_key
 
-        async def is_returned(entry_id: int) -> bool:
+        async def if_left_over(entry_id: int) -> int | None:
             for index in filter(deciding.__contains__, schedule.write_set(EntryId(entry_id))):
                 channel = self._client.pool.channel(metadata.last_segment.ensemble[index], recovery=True)
                 with suppress(*NEGATIVE, *_UNDECIDED):
                     await channel.read_entry(ledger_id, entry_id, fence_key=key)
-                    return True
-            return False
+                    return None
+            return entry_id
 
-        for entry_ids in batched(intact, _READS_AT_ONCE):
-            returned = await asyncio.gather(*map(is_returned, entry_ids))
-            if not all(returned):
-                return entry_ids[returned.index(False)]
+        async with ConcurrentMap(if_left_over, intact, _READS_AT_ONCE) as results:
+            async for leftover in results:
+                if leftover is not None:
+                    return leftover
         return None
 
     async def _last_entry(

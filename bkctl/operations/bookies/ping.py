@@ -5,6 +5,7 @@ import itertools
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import AsyncExitStack
 from dataclasses import dataclass, field
+from functools import partial
 from typing import TYPE_CHECKING
 
 from bkctl.client.factory import temporary_pool
@@ -18,6 +19,7 @@ from bkctl.operations.bookies.scratch_ledger import ScratchLedger, scratch_ledge
 from bkctl.operations.progress import ProgressCallback, report_step
 from bkctl.runtime import connection_errors, resolver, running_time
 from bkctl.runtime.histogram import Histogram
+from bkctl.runtime.tasks import for_each
 from bkctl.types import Address, BookieId, EntryId
 
 if TYPE_CHECKING:
@@ -126,18 +128,16 @@ async def ping(
             for target in targets:
                 ledger = scratch_ledger(store, pool, target.bookie_id, timeout_ms=_TIMEOUT_MS)
                 target.ledger = await cleanup.enter_async_context(ledger)
-        limit = asyncio.Semaphore(_BOOKIES_AT_ONCE)
         update = cleanup.enter_context(report_step(progress, "rounds", count or None))
 
         async def one_round(target: _Target, number: int) -> None:
-            async with limit:
-                await _run_round(target, store, pool, counted=number > 0)
+            await _run_round(target, store, pool, counted=number > 0)
             if number:
                 outcomes = ", ".join(f"{step} {what}" for step, what in target.last_round.items())
                 update(number, f"{target.bookie_id} {number}: {outcomes}")
 
         for number in itertools.count() if count == 0 else range(count + 1):  # round 0 opens the connections
-            await asyncio.gather(*(one_round(target, number) for target in targets))
+            await for_each(partial(one_round, number=number), targets, _BOOKIES_AT_ONCE)
             if number and number != count:
                 await asyncio.sleep(interval_s)
 

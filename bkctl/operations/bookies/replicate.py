@@ -11,7 +11,6 @@ from dataclasses import dataclass
 
 from bkctl.autorecovery.components import ReplicationComponents, replication_components
 from bkctl.autorecovery.session_guard import SessionGuard
-from bkctl.autorecovery.worker.fragment_replicator import run_concurrently
 from bkctl.autorecovery.worker.ledger_replicator import LedgerReplicator
 from bkctl.autorecovery.worker.throttle import ReplicationThrottle
 from bkctl.client.bookkeeper import BookKeeper
@@ -23,6 +22,7 @@ from bkctl.errors import (
     NoSuchLedgerOnMetadataServerError,
 )
 from bkctl.operations.progress import ProgressCallback, report_step
+from bkctl.runtime.tasks import for_each
 from bkctl.runtime.timestamps import now_ms
 from bkctl.types import LedgerId, LedgerMetadata
 
@@ -165,23 +165,21 @@ async def replicate_ledgers(
     """Re-replicate a few ledgers at a time, and stop if the connection to the metadata store breaks."""
     outcomes: dict[LedgerId, ReplicationOutcome] = {}
     errors: dict[LedgerId, str] = {}
-    waiting = iter(plan.ledgers)
     async with replication_components(client, ReplicationThrottle(bytes_per_s)) as parts:
         await client.metadata.underreplication.prepare()
         replicator = OnDemandReplicator(parts, socket.gethostname(), grace_s=grace_s)
         with report_step(progress, "re-replicating", len(plan.ledgers)) as update:
 
-            async def work() -> None:
-                for ledger_id in waiting:
-                    outcome, error = await _attempt(replicator, ledger_id)
-                    outcomes[ledger_id] = outcome
-                    if error is not None:
-                        errors[ledger_id] = str(error)
-                    if on_ledger is not None:
-                        on_ledger(ledger_id, outcome, error)
-                    update(len(outcomes), f"ledger {ledger_id}")
+            async def replicate(ledger_id: LedgerId) -> None:
+                outcome, error = await _attempt(replicator, ledger_id)
+                outcomes[ledger_id] = outcome
+                if error is not None:
+                    errors[ledger_id] = str(error)
+                if on_ledger is not None:
+                    on_ledger(ledger_id, outcome, error)
+                update(len(outcomes), f"ledger {ledger_id}")
 
-            workers = run_concurrently(work() for _ in range(_LEDGERS_AT_ONCE))
+            workers = for_each(replicate, plan.ledgers, _LEDGERS_AT_ONCE)
             await SessionGuard(client.metadata.tree).run(workers, asyncio.Event())
     return ReplicationResult(outcomes, errors, [i for i in plan.ledgers if i not in outcomes])
 

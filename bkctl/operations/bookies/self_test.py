@@ -3,7 +3,6 @@
 Each ledger is written, read from every replica, recovered, checked for fencing, and deleted.
 """
 
-import asyncio
 import statistics
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
@@ -19,6 +18,7 @@ from bkctl.operations.ledgers.create import NewLedger, create_or_undo
 from bkctl.operations.progress import ProgressCallback, report_step
 from bkctl.placement.selection import hosts_suffice
 from bkctl.quorum.schedule import RoundRobinSchedule
+from bkctl.runtime.tasks import for_each
 from bkctl.types import BookieId, DigestType, EntryId, LedgerId
 
 _ENTRIES_MIN = 10  # of a ledger
@@ -86,15 +86,13 @@ async def self_test(client: BookKeeper, result: SelfTestResult, progress: Progre
     lost = sorted({*await client.metadata.cookies.list()}.difference(writable, readonly))
     cases += [SelfTestCase(b, "ro", error="it is read-only", bookies=[b]) for b in readonly]
     cases += [SelfTestCase(b, "lost", error="it is not registered", bookies=[b]) for b in lost]
-    limit = asyncio.Semaphore(_BOOKIES_AT_ONCE)
     with report_step(progress, "bookies", len(cases) + len(writable) + 1) as update:
 
         async def test_one(bookie_id: BookieId) -> None:
-            async with limit:
-                cases.append(await _run_case(client, bookie_id, partial(_on_one_bookie, client, bookie_id)))
+            cases.append(await _run_case(client, bookie_id, partial(_on_one_bookie, client, bookie_id)))
             update(len(cases), bookie_id)
 
-        await asyncio.gather(*map(test_one, writable))
+        await for_each(test_one, writable, _BOOKIES_AT_ONCE, finish_started=True)
         names: list[str] = [*writable, *readonly, *lost]
         cases.sort(key=lambda case: names.index(case.name))
         passed = [case.name for case in cases if case.state == "ok"]

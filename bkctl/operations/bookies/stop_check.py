@@ -47,6 +47,7 @@ from bkctl.quorum.stop_safety import (
 )
 from bkctl.replicas.checker import LIST_TIMEOUT_MS, ReplicaLister
 from bkctl.runtime.connection_errors import strip_bookie_prefix
+from bkctl.runtime.tasks import map_concurrently
 from bkctl.types import BookieId, LedgerId, LedgerMetadata, MetadataState
 
 _BOOKIES_AT_ONCE = 32
@@ -348,18 +349,16 @@ async def _find_unresponsive(
 ) -> dict[BookieId, str]:
     """Return the bookies that do not respond, and why. A killed bookie stays registered for some seconds."""
     await store.addresses.prefetch(bookies)
-    limit = asyncio.Semaphore(_BOOKIES_AT_ONCE)
 
     async def reason(bookie_id: BookieId) -> str:
-        async with limit:
-            try:
-                await require_response(pool.channel(bookie_id))
-                await require_disk_progress(store, pool.channel(bookie_id))
-            except BkctlError as error:
-                return strip_bookie_prefix(str(error), bookie_id)
-            return ""
+        try:
+            await require_response(pool.channel(bookie_id))
+            await require_disk_progress(store, pool.channel(bookie_id))
+        except BkctlError as error:
+            return strip_bookie_prefix(str(error), bookie_id)
+        return ""
 
-    found = zip(bookies, await asyncio.gather(*map(reason, bookies)), strict=True)
+    found = zip(bookies, await map_concurrently(reason, bookies, _BOOKIES_AT_ONCE), strict=True)
     return {bookie_id: why for bookie_id, why in found if why}
 
 

@@ -4,8 +4,8 @@ Neither check fences a writer or changes a ledger.
 """
 
 import asyncio
-from collections import Counter
-from collections.abc import AsyncGenerator, AsyncIterable, AsyncIterator, Callable, Sequence
+from collections import Counter, deque
+from collections.abc import AsyncGenerator, AsyncIterable, AsyncIterator, Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 
@@ -23,7 +23,7 @@ from bkctl.operations.progress import ProgressCallback, report_step
 from bkctl.replicas.fragments import LedgerFragment
 from bkctl.replicas.reader import ReplicaReader
 from bkctl.runtime.batches import batched
-from bkctl.runtime.tasks import cancel
+from bkctl.runtime.tasks import ConcurrentMap
 from bkctl.types import BookieId, LedgerId
 
 _ERRORS_MAX = 20
@@ -110,8 +110,7 @@ async def verify_ledgers(
     called in the order of `scopes`, for one ledger after the other.
     """
     reader, result = ReplicaReader(client.pool.channel, entries_per_s=entries_per_s), VerificationResult()
-    started: asyncio.Queue[_Verification | None] = asyncio.Queue()
-    slots = asyncio.Semaphore(_LEDGERS_AT_ONCE)
+    started: deque[_Verification] = deque()  # only the first one reports its findings
 
     def record_bad(ledger_id: LedgerId, found: BadRange) -> None:
         if len(result.bad_ranges) < _BAD_RANGES_MAX:
@@ -119,36 +118,37 @@ async def verify_ledgers(
         if on_bad is not None:
             on_bad(ledger_id, found)
 
-    async def start_all() -> None:
-        known: set[BookieId] = set()
-        try:
-            async for scope in scopes:
-                if not known.issuperset(scope.bookies):
-                    await _require_bookies(client.metadata, frozenset(scope.bookies) - known)
-                    known.update(scope.bookies)
-                await slots.acquire()
-                started.put_nowait(_Verification(client, reader, scope))
-        finally:
-            started.put_nowait(None)
-
     with report_step(progress, "verifying", None) as update:
 
         def report(ledger_id: LedgerId, entries: int) -> None:
             update(result.entries + entries, f"entries, at ledger {ledger_id}")
 
-        starting = asyncio.create_task(start_all())
-        try:
-            while (each := await started.get()) is not None:
-                check = await each.finish(record_bad, report)
-                slots.release()
+        def start(scope: VerificationScope) -> Awaitable[LedgerVerification]:
+            started.append(each := _Verification(scope))
+            if len(started) == 1:
+                each.start_reporting(record_bad, report)
+            return each.run(client, reader)
+
+        async with ConcurrentMap(start, _checked_scopes(client.metadata, scopes), _LEDGERS_AT_ONCE) as checks:
+            async for check in checks:
                 _count(result, check)
                 if on_ledger is not None:
                     on_ledger(check)
-            await starting  # raises an error of `scopes`, after the results of all ledgers before it
-        finally:
-            left = [started.get_nowait() for _ in range(started.qsize())]
-            await cancel([starting, *(each.task for each in left if each is not None)])
+                started.popleft()
+                if started:
+                    started[0].start_reporting(record_bad, report)
     return result
+
+
+async def _checked_scopes(
+    store: MetadataStore, scopes: AsyncIterable[VerificationScope]
+) -> AsyncIterator[VerificationScope]:
+    known: set[BookieId] = set()
+    async for scope in scopes:
+        if not known.issuperset(scope.bookies):
+            await _require_bookies(store, frozenset(scope.bookies) - known)
+            known.update(scope.bookies)
+        yield scope
 
 
 async def _require_bookies(store: MetadataStore, bookie_ids: frozenset[BookieId]) -> None:
@@ -161,39 +161,34 @@ async def _require_bookies(store: MetadataStore, bookie_ids: frozenset[BookieId]
 class _Verification:
     """The running check of one ledger, which keeps its findings until it is the ledger's turn."""
 
-    def __init__(self, client: BookKeeper, reader: ReplicaReader, scope: VerificationScope) -> None:
-        self._ledger_id = scope.ledger_id
+    def __init__(self, scope: VerificationScope) -> None:
+        self._scope = scope
         self._turn = asyncio.Event()
         self._found: list[BadRange] = []
         self._entries = 0
         self._on_bad: Callable[[BadRange], None] = self._found.append
         self._on_checked: Callable[[int], None] = lambda entries: None
-        self.task = asyncio.create_task(
-            verify_ledger(client, reader, scope, lambda found: self._on_bad(found), self._checked, self._turn)
+
+    async def run(self, client: BookKeeper, reader: ReplicaReader) -> LedgerVerification:
+        return await verify_ledger(
+            client, reader, self._scope, lambda found: self._on_bad(found), self._checked, self._turn
         )
 
     def _checked(self, entries: int) -> None:
         self._entries = entries
         self._on_checked(entries)
 
-    async def finish(
+    def start_reporting(
         self, on_bad: Callable[[LedgerId, BadRange], None], on_checked: Callable[[LedgerId, int], None]
-    ) -> LedgerVerification:
-        """Report what was found so far and all that follows, and return the result."""
-        self._on_bad, self._on_checked = (
-            partial(on_bad, self._ledger_id),
-            partial(on_checked, self._ledger_id),
-        )
-        try:
-            for found in self._found:
-                self._on_bad(found)
-            if self._entries:
-                self._on_checked(self._entries)
-        except BaseException:
-            await cancel([self.task])
-            raise
+    ) -> None:
+        """Report what was found so far, and all that follows."""
+        self._on_bad = partial(on_bad, self._scope.ledger_id)
+        self._on_checked = partial(on_checked, self._scope.ledger_id)
+        for found in self._found:
+            self._on_bad(found)
+        if self._entries:
+            self._on_checked(self._entries)
         self._turn.set()
-        return await self.task
 
 
 def _count(result: VerificationResult, check: LedgerVerification) -> None:

@@ -3,9 +3,9 @@
 from collections.abc import Awaitable, Callable, Collection
 from typing import TypeVar
 
-from bkctl.autorecovery.worker.fragment_replicator import run_concurrently
 from bkctl.errors import BkctlError
 from bkctl.operations.progress import Notice, Progress, ProgressCallback, report_step
+from bkctl.runtime.tasks import for_each
 from bkctl.types import LedgerId
 
 T = TypeVar("T")
@@ -25,7 +25,7 @@ async def for_each_ledger(
     one ledger, and otherwise the number of finished ledgers.
     """
     results: dict[LedgerId, T | BkctlError] = {}
-    remaining, is_single = iter(ledger_ids), len(ledger_ids) == 1
+    is_single = len(ledger_ids) == 1
     reported: set[Notice] = set()
 
     def forward(event: Progress | Notice) -> None:
@@ -37,13 +37,12 @@ async def for_each_ledger(
 
     with report_step(None if is_single else progress, step, len(ledger_ids)) as update:
 
-        async def work() -> None:
-            for ledger_id in remaining:
-                try:
-                    results[ledger_id] = await operation(ledger_id, forward)
-                except BkctlError as error:
-                    results[ledger_id] = error
-                update(len(results), f"{len(results):,} done")
+        async def run(ledger_id: LedgerId) -> None:
+            try:
+                results[ledger_id] = await operation(ledger_id, forward)
+            except BkctlError as error:
+                results[ledger_id] = error
+            update(len(results), f"{len(results):,} done")
 
-        await run_concurrently(work() for _ in range(at_once))
+        await for_each(run, ledger_ids, at_once)
     return {ledger_id: results[ledger_id] for ledger_id in ledger_ids}

@@ -5,7 +5,6 @@ and closes it before it completes the segment, so every saved segment has its le
 Only a truncation or a deletion breaks that, so the streams are checked again after the ledgers.
 """
 
-import asyncio
 import time
 from collections.abc import AsyncIterator, Callable, Container, Sequence
 from datetime import UTC, datetime
@@ -23,7 +22,7 @@ from bkctl.metadata.maintenance import MaintenanceManager, delay_path
 from bkctl.metadata.shard_check import ShardCheck
 from bkctl.metadata.tree_walk import walk_nodes
 from bkctl.operations.metadata.nodes import NodeSubject
-from bkctl.runtime.batches import batched
+from bkctl.runtime.tasks import map_concurrently
 from bkctl.streams.discovery import HOME, find_namespaces, read_outline, read_stream
 from bkctl.streams.owners import segments_in
 
@@ -89,10 +88,8 @@ async def _walk(
 
 
 async def _read_streams(tree: MetadataTree, homes: Sequence[str]) -> dict[str, dict[str, Node]]:
-    found: dict[str, dict[str, Node]] = {}
-    for some in batched(homes, _STREAM_CONCURRENCY):
-        found |= zip(some, await asyncio.gather(*(read_stream(tree, home) for home in some)), strict=True)
-    return found
+    streams = await map_concurrently(partial(read_stream, tree), homes, _STREAM_CONCURRENCY)
+    return dict(zip(homes, streams, strict=True))
 
 
 async def _reconcile_streams(

@@ -10,7 +10,6 @@ Invariants:
    that the previous one was interrupted.
 """
 
-import asyncio
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from itertools import chain, pairwise
@@ -31,7 +30,7 @@ from bkctl.operations.metadata.steps import (
     roll_back_ledger,
     try_decode_ledger,
 )
-from bkctl.runtime.batches import batched
+from bkctl.runtime.tasks import map_concurrently
 from bkctl.streams.discovery import binding_in, read_stream
 from bkctl.streams.owners import segments_in
 
@@ -114,10 +113,7 @@ async def _restore_ledgers(
             return replace(step, obstacle="another ledger has its id now")
         return replace(step, now=NodeState.AS_BEFORE, obstacle=None)  # it may have been re-replicated since
 
-    done: list[RestoreStep] = []
-    for batch in batched(steps, _LEDGER_CONCURRENCY):
-        done += await asyncio.gather(*map(one, batch))
-    return done
+    return await map_concurrently(one, steps, _LEDGER_CONCURRENCY, finish_started=True)
 
 
 def _is_same_ledger(found: bytes, saved: bytes) -> bool:

@@ -15,6 +15,7 @@ from bkctl.errors import BkctlError
 from bkctl.metadata.api import SessionState
 from bkctl.metadata.retry import STORE_UNAVAILABLE
 from bkctl.metadata.store import MetadataStore
+from bkctl.runtime.backoff import Backoff
 from bkctl.runtime.batches import batched
 from bkctl.runtime.rate_limiter import RateLimiter
 from bkctl.runtime.text import count_of
@@ -62,7 +63,7 @@ class StartupScan:
         self._lost_sessions += state is SessionState.LOST
 
     async def _list_with_retries(self) -> Sequence[int]:
-        delay_s = _RETRY_S
+        backoff = Backoff(_RETRY_S, _RETRY_S_MAX)
         while True:
             lost_sessions, ledger_ids, old = self._lost_sessions, array("q"), OldLedgers()
             try:
@@ -75,8 +76,7 @@ class StartupScan:
                     return ledger_ids
             except BkctlError as error:
                 log.info("cannot list the ledgers that existed at startup, retrying: %s", error)
-            await asyncio.sleep(delay_s)
-            delay_s = min(2 * delay_s, _RETRY_S_MAX)
+            await asyncio.sleep(backoff.take())
 
     async def _read_with_retries(self, ledger_ids: Sequence[LedgerId]) -> None:
         while True:

@@ -16,7 +16,8 @@ from bkctl.errors import (
 )
 from bkctl.formats.directory_record import DirectoryRecord, ServiceState
 from bkctl.metadata.store import MetadataStore
-from bkctl.runtime.batches import batched
+from bkctl.runtime.backoff import Backoff
+from bkctl.runtime.tasks import map_concurrently
 from bkctl.runtime.text import count_of
 from bkctl.runtime.timestamps import now_ms
 from bkctl.server.integrity.preboot_check import read_all_ledgers
@@ -49,12 +50,12 @@ class ReplicaMarkers:
     async def run(self) -> None:
         """Scan all ledgers at growing intervals, and the watched ones in between, until cancelled."""
         loop = asyncio.get_running_loop()
-        scan_s, interval_s = loop.time(), _SCAN_S_MIN
+        scan_s, backoff = loop.time(), Backoff(_SCAN_S_MIN, _SCAN_S_MAX)
         while True:
             try:
                 if loop.time() >= scan_s:
                     await self._scan()
-                    scan_s, interval_s = loop.time() + interval_s, min(2 * interval_s, _SCAN_S_MAX)
+                    scan_s = loop.time() + backoff.take()
                 await self._check_watched()
             except BkctlError as error:
                 log.warning("cannot mark the ledgers of offline directories, retrying: %s", error)
@@ -67,10 +68,7 @@ class ReplicaMarkers:
             async for ledger_id, metadata in read_all_ledgers(self._store.ledgers)
             if metadata is not None and self._lacks_replicas(ledger_id, metadata)
         ]
-        marked = 0
-        for some in batched(lacking, _WRITES_AT_ONCE):
-            marked += sum(await asyncio.gather(*map(self._mark, some)))
-        if marked:
+        if marked := sum(await map_concurrently(self._mark, lacking, _WRITES_AT_ONCE)):
             log.warning("marked %s of offline directories as under-replicated", count_of(marked, "ledger"))
 
     async def _check_watched(self) -> None:

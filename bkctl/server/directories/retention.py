@@ -27,6 +27,7 @@ from bkctl.formats.entry import Digester
 from bkctl.formats.index import entry_key
 from bkctl.formats.journal import JournalRecord, RecordKind
 from bkctl.formats.small_files import LogMark
+from bkctl.runtime.backoff import Backoff
 from bkctl.server.rollback.deletions import Deletions
 from bkctl.server.store_guard import StoreGuard
 from bkctl.storage.directory_record import read_copy
@@ -174,7 +175,7 @@ class JournalRetention:
 
     async def run(self, deletions: Deletions) -> None:
         """Release files on request, and at growing intervals while any remain, until cancelled."""
-        interval_s = _CHECK_S_MIN
+        backoff = Backoff(_CHECK_S_MIN, _CHECK_S_MAX)
         while True:
             self._wake.clear()
             remaining = True
@@ -183,9 +184,10 @@ class JournalRetention:
             except (BkctlError, OSError) as error:
                 log.warning("cannot release the retained journal files, retrying: %s", error)
             with suppress(TimeoutError):
-                async with asyncio.timeout(interval_s if remaining else None):
+                async with asyncio.timeout(backoff.take() if remaining else None):
                     await self._wake.wait()
-            interval_s = _CHECK_S_MIN if self._wake.is_set() else min(2 * interval_s, _CHECK_S_MAX)
+            if self._wake.is_set():
+                backoff.reset()
 
     async def release(self, deletions: Deletions) -> bool:
         """Delete the files that are not needed, and return whether any remain. Raises BkctlError, OSError."""

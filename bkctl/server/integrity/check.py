@@ -19,7 +19,7 @@ import asyncio
 import logging
 import time
 from array import array
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 from typing import Protocol
@@ -38,8 +38,10 @@ from bkctl.formats.entry_set import EntrySet
 from bkctl.formats.loss_record import LossRecord
 from bkctl.metadata.ledgers import LedgerManager
 from bkctl.quorum.schedule import RoundRobinSchedule
+from bkctl.runtime.backoff import Backoff
 from bkctl.runtime.batches import batched
 from bkctl.runtime.rate_limiter import RateLimiter
+from bkctl.runtime.tasks import for_each
 from bkctl.runtime.text import count_of
 from bkctl.server.bookie import Bookie
 from bkctl.server.integrity.preboot_check import master_key_of, read_all_ledgers
@@ -153,7 +155,7 @@ class IntegrityCheck:
 
     async def run(self) -> None:
         """Run passes until every ledger is repaired. Return at once if no check is due."""
-        retry_s, self._scanned_all = _RETRY_S_MIN, False
+        backoff, self._scanned_all = Backoff(_RETRY_S_MIN, _RETRY_S_MAX), False
         while await self._is_needed():
             self.status.running = True
             try:
@@ -162,8 +164,7 @@ class IntegrityCheck:
                 repaired = False
                 log.warning("the data integrity check failed and will be retried: %s", error)
             if not repaired:
-                await asyncio.sleep(retry_s)
-                retry_s = min(2 * retry_s, _RETRY_S_MAX)
+                await asyncio.sleep(backoff.take())
         if self.status.running:
             self.status.running = False
             copied = self.status.entries_copied, self.status.bytes_copied
@@ -224,22 +225,21 @@ class IntegrityCheck:
     async def _check_all(self, ledger_ids: NDArray[np.int64]) -> None:
         self.status.ledgers_total += len(ledger_ids)
         waiting = (LedgerId(int(ledger_id)) for ledger_id in ledger_ids)
-        await asyncio.gather(*(self._work(waiting) for _ in range(_LEDGERS_AT_ONCE)))
+        await for_each(self._check_and_count, waiting, _LEDGERS_AT_ONCE)
 
-    async def _work(self, waiting: Iterator[LedgerId]) -> None:
-        for ledger_id in waiting:
-            try:
-                await self._check(ledger_id)
-                self.status.ledgers_done += 1
-            except (BkctlError, OSError) as error:
-                self.status.ledgers_failed += 1
-                self._failed.append(ledger_id)
-                self.status.error = f"ledger {ledger_id}: {error}"
-                self.status.failed_ledger = ledger_id
-                log.debug("data integrity: %s", self.status.error)
-            if time.monotonic() - self._logged_s >= _PROGRESS_S:
-                self._logged_s = time.monotonic()
-                log.info("data integrity: %s", self.status)
+    async def _check_and_count(self, ledger_id: LedgerId) -> None:
+        try:
+            await self._check(ledger_id)
+            self.status.ledgers_done += 1
+        except (BkctlError, OSError) as error:
+            self.status.ledgers_failed += 1
+            self._failed.append(ledger_id)
+            self.status.error = f"ledger {ledger_id}: {error}"
+            self.status.failed_ledger = ledger_id
+            log.debug("data integrity: %s", self.status.error)
+        if time.monotonic() - self._logged_s >= _PROGRESS_S:
+            self._logged_s = time.monotonic()
+            log.info("data integrity: %s", self.status)
 
     # -- one ledger ------------------------------------------------------------------------------
 

@@ -15,6 +15,8 @@ Invariants:
 
 from math import sqrt
 
+from bkctl.runtime.backoff import Backoff
+
 _SAMPLE_ARRIVALS = 256  # so that the rate has a standard error of about 6%
 _ARRIVALS_PER_S_MIN = 2000  # at lower rates, an interval would combine too few of them
 # Reads on the same connection make the socket reads rarer, so the rate above then applies to the adds.
@@ -36,7 +38,7 @@ class CoalescingPolicy:
     """The state machine of one bookie. `adds` is always the total of all adds received so far."""
 
     def __init__(self) -> None:
-        self._backoff_s = 0.0
+        self._backoff = Backoff(_BACKOFF_S_MIN, _BACKOFF_S_MAX)
         self._since_s, self._since_adds = 0.0, 0  # the start of the current sample or check
         self._arrivals = self._overlapping = 0
         self._intervals = 0
@@ -79,10 +81,10 @@ class CoalescingPolicy:
         received, expected = adds - self._since_adds, self._sampled_per_s * took_s
         margin = _DEVIATIONS * sqrt(expected)
         if received < _RATE_KEPT_MIN * expected - margin:
-            self._backoff_s = min(max(2 * self._backoff_s, _BACKOFF_S_MIN), _BACKOFF_S_MAX)
-            self._since_s = now_s + self._backoff_s
+            self._since_s = now_s + self._backoff.take()
             return False
         if took_s < _CHECK_S:
             return True
-        self._since_s, self._since_adds, self._backoff_s = now_s, adds, 0.0
+        self._since_s, self._since_adds = now_s, adds
+        self._backoff.reset()
         return received <= _RATE_GROWN_MAX * expected + margin and now_s - self._began_s < _PERIOD_S

@@ -21,6 +21,7 @@ from bkctl.formats.entry_log import file_name
 from bkctl.formats.entry_set import EntrySet
 from bkctl.formats.index import ledger_key
 from bkctl.formats.scrub_state import ScrubState
+from bkctl.runtime.backoff import Backoff
 from bkctl.runtime.tasks import cancel
 from bkctl.server.scrub.environment import ScrubEnvironment
 from bkctl.server.scrub.history import CorruptionHistory
@@ -157,7 +158,7 @@ class DirectoryScrubber:
 
     async def _repeat(self, step: Callable[[], Awaitable[None]]) -> None:
         """Run `step` until cancelled, and back off after a failure. No failure stops the bookie."""
-        retry_s = _RETRY_S_MIN
+        backoff = Backoff(_RETRY_S_MIN, _RETRY_S_MAX)
         while True:
             try:
                 await step()
@@ -169,11 +170,10 @@ class DirectoryScrubber:
                         "the scrub of %s failed and will be retried: %s", where, error, exc_info=unexpected
                     )
                 self._errors[step.__name__] = str(error)
-                await asyncio.sleep(retry_s)
-                retry_s = min(2 * retry_s, _RETRY_S_MAX)
+                await asyncio.sleep(backoff.take())
             else:
                 self._errors.pop(step.__name__, None)
-                retry_s = _RETRY_S_MIN
+                backoff.reset()
 
     # -- passes ----------------------------------------------------------------------------------
 
@@ -373,7 +373,7 @@ class DirectoryScrubber:
         reports, loop = self._reports, asyncio.get_running_loop()
         if not (reports.unrepaired or reports.suspect_keys or reports.suspect_logs):
             await self._reported.wait()
-        retry_s, retry_at = _RETRY_S_MIN, loop.time() + _RETRY_S_MIN
+        backoff, retry_at = Backoff(_RETRY_S_MIN, _RETRY_S_MAX), loop.time() + _RETRY_S_MIN
         while True:
             await asyncio.sleep(_REPORTS_INTERVAL_S)
             self._reported.clear()
@@ -387,8 +387,7 @@ class DirectoryScrubber:
             reports.suspect_keys -= keys
             if loop.time() >= retry_at:
                 await self._examine(sorted(reports.unrepaired))
-                retry_s = min(2 * retry_s, _RETRY_S_MAX)
-                retry_at = loop.time() + retry_s
+                retry_at = loop.time() + backoff.double()
             self._errors.pop(self._next_repairs.__name__, None)
             if not reports.unrepaired:
                 break

@@ -1,6 +1,5 @@
 """`bkctl ledger owner`: shows the owner of a ledger, and whether the owner still uses it."""
 
-import asyncio
 from collections.abc import AsyncIterator, Mapping, Sequence
 from functools import partial
 from typing import TYPE_CHECKING
@@ -19,7 +18,7 @@ from bkctl.cli.shared.ledger_rows import STREAM_COLUMNS, owner_fields, with_stre
 from bkctl.cli.shared.pulsar_stores import ExtraStores, open_catalogue
 from bkctl.errors import BkctlError
 from bkctl.pulsar.owners import indexed_to, owner_of
-from bkctl.runtime.batches import batched
+from bkctl.runtime.tasks import map_concurrently
 from bkctl.types import LedgerId, LedgerMetadata
 
 if TYPE_CHECKING:
@@ -121,10 +120,8 @@ async def _in_use(
             except BkctlError as error:
                 return error
 
-        ledger_ids = [*ledgers]
-        for some in batched(ledger_ids, _READS_AT_ONCE):
-            for item in zip(some, await asyncio.gather(*map(ask, some)), strict=True):
-                yield item
+        for item in zip(ledgers, await map_concurrently(ask, ledgers, _READS_AT_ONCE), strict=True):
+            yield item
 
 
 def _sentence(row: Row) -> str:

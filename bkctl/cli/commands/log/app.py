@@ -28,6 +28,7 @@ from bkctl.cli.options import global_options, is_dry_run
 from bkctl.cli.render import Column, Row, RowWriter, emit
 from bkctl.cli.traits import Traits
 from bkctl.errors import BadInputError, BkctlError, CorruptDataError
+from bkctl.runtime.batches import batched
 from bkctl.runtime.timestamps import iso_time
 
 if TYPE_CHECKING:
@@ -274,9 +275,9 @@ async def _list(namespace: str | None, directory: str) -> None:
         async for names in logs.store.streams(directory):
             if names_only:
                 rows.write({"stream": name} for name in names)
-            for first in range(0, 0 if names_only else len(names), _STREAMS_AT_ONCE):
-                some = names[first : first + _STREAMS_AT_ONCE]
-                rows.write(await asyncio.gather(*(_stream_row(logs, name, counter) for name in some)))
+            else:
+                for some in batched(names, _STREAMS_AT_ONCE):
+                    rows.write(await asyncio.gather(*(_stream_row(logs, name, counter) for name in some)))
             if rows.full:
                 break
     rows.end()
