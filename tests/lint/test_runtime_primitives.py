@@ -10,7 +10,8 @@ import bkctl
 
 _PACKAGE = Path(bkctl.__file__).parent
 _PATTERNS = {  # each is searched for in the normalized source of a function
-    "back-off": r"\b(\w*(?:_m?s|delay|pause))(?: \*= 2\b|\b.* = .*(?:\b2 \* \S*\1\b|\1 \* 2\b))|_m?s \* 2 \*\*",
+    "back-off": r"\b(\w*(?:_m?s|delay|pause))(?: \*= 2\b|\b.* = .*(?:\b2 \* \S*\1\b|\1 \* 2\b))"
+    r"|_m?s \* 2 \*\*",
     "workers": r"TaskGroup\(|(?:gather|run_all|create_task)\(.* for _ in range\(",
     "semaphore": r"(?s)asyncio\.Semaphore\(.*(?:gather|create_task)\(",
     "batches": r"(?m)^( +)for .*\bbatched\(.*\n(?:\1 .*\n)*?\1 .*(?:gather|run_all)\(",
