@@ -33,7 +33,7 @@ def _expanding(callback: Callable[..., Any], name: str, metavar: str) -> Callabl
             names = [part for word in names for part in [*filter(None, word.split(","))] or [word]]
         if names:
             return callback(**arguments | {name: names})
-        from bkctl.cli.shared.empty_lists import report_empty_list
+        from bkctl.cli.shared.id_lists import report_empty_list
 
         # The command must not run, because many take the absence of names for all bookies or streams.
         return report_empty_list("List", noun)

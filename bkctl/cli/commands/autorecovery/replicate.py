@@ -6,7 +6,7 @@ from typing import Annotated
 import typer
 
 from bkctl.cli import quantities
-from bkctl.cli.arguments import LedgerArguments, parse_ledger_ids
+from bkctl.cli.arguments import LedgerArguments
 from bkctl.cli.confirm import confirm_change, preview
 from bkctl.cli.context import metadata_uri_to_change, open_admin
 from bkctl.cli.dry_run import predict_failures
@@ -15,7 +15,7 @@ from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.options import is_dry_run
 from bkctl.cli.progress import open_ended_progress
 from bkctl.cli.render import Column
-from bkctl.cli.shared.empty_lists import report_empty_list
+from bkctl.cli.shared.id_lists import listed_ledgers
 from bkctl.cli.shared.impact import assess_impact
 from bkctl.cli.shared.replica_moves import live_row_writer
 from bkctl.cli.traits import Traits
@@ -56,10 +56,7 @@ def replicate(
     Exit code 7: some ledgers could not be re-replicated; else 9: a worker holds some of them, or a writer
     continues without a lost bookie.
     """
-    wanted = parse_ledger_ids(ledgers)
-    if not wanted:
-        report_empty_list("ReplicationResultList")
-        return
+    wanted = listed_ledgers(ledgers, "ReplicationResultList")
     states = run(_replicate(metadata_uri_to_change(), wanted, rate or 0), busy=True)
     if states["failed"]:
         raise typer.Exit(ExitCode.INTEGRITY)

@@ -16,7 +16,7 @@ from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.options import is_dry_run
 from bkctl.cli.progress import open_ended_progress
 from bkctl.cli.render import Column, Row
-from bkctl.cli.shared.empty_lists import report_empty_list
+from bkctl.cli.shared.id_lists import report_empty_list
 from bkctl.cli.shared.replica_moves import live_row_writer
 from bkctl.cli.traits import Traits
 from bkctl.runtime.text import count_of

@@ -13,7 +13,7 @@ from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.options import is_dry_run
 from bkctl.cli.render import Column, RowWriter
 from bkctl.cli.run_admin import run_admin, run_on_store
-from bkctl.cli.shared.empty_lists import selected_ledgers
+from bkctl.cli.shared.id_lists import selected_ledgers
 from bkctl.cli.shared.impact import assess_impact
 from bkctl.cli.shared.replica_moves import (
     COLLECTS_GARBAGE,

@@ -15,7 +15,7 @@ from bkctl.cli.options import is_dry_run
 from bkctl.cli.progress import counting_progress
 from bkctl.cli.render import Column, Row, emit
 from bkctl.cli.shared.bookie_options import LocalBookie, StorageOptions
-from bkctl.cli.shared.empty_lists import report_empty_list
+from bkctl.cli.shared.id_lists import report_empty_list
 from bkctl.cli.traits import Traits
 from bkctl.errors import BadInputError, RefusedError
 from bkctl.runtime.text import count_of

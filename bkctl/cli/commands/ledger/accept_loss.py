@@ -14,7 +14,7 @@ from bkctl.cli.event_loop import run
 from bkctl.cli.option_checks import check_columns
 from bkctl.cli.options import is_dry_run
 from bkctl.cli.render import Column, Row, emit, screen_limit
-from bkctl.cli.shared.empty_lists import report_empty_list
+from bkctl.cli.shared.id_lists import report_empty_list
 from bkctl.cli.shared.impact import assess_impact
 from bkctl.cli.standard_input import STDIN
 from bkctl.cli.traits import Traits

@@ -13,12 +13,11 @@ from bkctl.cli.confirm import confirm_option
 from bkctl.cli.context import metadata_uri_to_change
 from bkctl.cli.description import emit_sentences
 from bkctl.cli.dry_run import predict_failures
-from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.options import is_dry_run
 from bkctl.cli.render import Column, Row
 from bkctl.cli.run_admin import run_admin
 from bkctl.cli.shared import ledger_sentences
-from bkctl.cli.shared.empty_lists import report_empty_list
+from bkctl.cli.shared.id_lists import exit_if_failed, report_empty_list
 from bkctl.cli.shared.ledger_rows import with_stream
 from bkctl.cli.shared.undo_time import HOW_TO_UNDO, UNDO_TIME
 from bkctl.cli.standard_input import STDIN
@@ -107,10 +106,7 @@ def delete(
     if len(errors) < len(rows):
         confirm.note(UNDO_TIME)
         confirm.note(HOW_TO_UNDO)
-    if errors:
-        if len(ledger_ids) == 1:
-            raise errors[0]
-        raise typer.Exit(ExitCode.PARTIAL)
+    exit_if_failed(errors, len(ledger_ids))
 
 
 def _is_one_ledger(targets: Sequence[LedgerId | str]) -> bool:

@@ -8,9 +8,9 @@ import typer
 from bkctl.cli.arguments import LedgerArguments, parse_ledger_ids
 from bkctl.cli.context import metadata_uri
 from bkctl.cli.description import emit_sentences
-from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.render import Column, Row
 from bkctl.cli.run_admin import run_admin
+from bkctl.cli.shared.id_lists import exit_if_failed
 from bkctl.errors import BadInputError
 from bkctl.runtime.text import count_of, format_bytes
 
@@ -60,10 +60,7 @@ def export(
     )
     rows, errors = list(map(_row, result.ledgers)), result.errors
     emit_sentences("LedgerExport", rows, _COLUMNS, _sentence, stream=sys.stderr if to == "-" else None)
-    if errors and len(rows) == 1:
-        raise errors[0]
-    if errors:
-        raise typer.Exit(ExitCode.PARTIAL)
+    exit_if_failed(errors, len(rows))
 
 
 def _row(ledger: "ExportedLedger") -> Row:

@@ -11,11 +11,11 @@ from bkctl.cli.context import metadata_uri_to_change, resolve_context
 from bkctl.cli.description import emit_sentences
 from bkctl.cli.dry_run import metadata_uri_to_plan
 from bkctl.cli.event_loop import run
-from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.operation_events import show_notice
 from bkctl.cli.options import global_options, is_dry_run
 from bkctl.cli.render import Column, Row
 from bkctl.cli.run_admin import run_admin
+from bkctl.cli.shared.id_lists import exit_if_failed
 from bkctl.cli.traits import Traits
 from bkctl.errors import BadInputError
 from bkctl.runtime.text import count_of, format_bytes
@@ -103,10 +103,7 @@ async def _check(source: str | BinaryIO, sizes: "QuorumSizes", *, new_ids: bool)
 def _report(result: "LedgerImportResult") -> None:
     rows, errors = list(map(_row, result.ledgers)), result.errors
     emit_sentences("LedgerImport", rows, _COLUMNS, _sentence)
-    if errors and len(rows) == 1:
-        raise errors[0]
-    if errors:
-        raise typer.Exit(ExitCode.PARTIAL)
+    exit_if_failed(errors, len(rows))
 
 
 def _row(ledger: "ImportedLedger") -> Row:

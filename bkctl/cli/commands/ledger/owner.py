@@ -4,16 +4,12 @@ from collections.abc import AsyncIterator, Mapping, Sequence
 from functools import partial
 from typing import TYPE_CHECKING
 
-import typer
-
-from bkctl.cli.arguments import LedgerArguments, parse_ledger_ids
-from bkctl.cli.confirm import note
+from bkctl.cli.arguments import LedgerArguments
 from bkctl.cli.context import metadata_store, metadata_uri
 from bkctl.cli.description import emit_sentences
 from bkctl.cli.event_loop import run
-from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.render import Column, Row
-from bkctl.cli.shared.empty_lists import report_empty_list
+from bkctl.cli.shared.id_lists import exit_if_failed, listed_ledgers
 from bkctl.cli.shared.ledger_rows import STREAM_COLUMNS, owner_fields, with_stream
 from bkctl.cli.shared.pulsar_stores import ExtraStores, open_catalogue
 from bkctl.errors import BkctlError
@@ -49,18 +45,11 @@ def owner(ledgers: LedgerArguments, also: ExtraStores = None) -> None:
 
     Exit code 9: some ledgers could not be checked.
     """
-    ledger_ids = parse_ledger_ids(ledgers)
-    if not ledger_ids:
-        report_empty_list("LedgerOwnerList")
-        return
+    ledger_ids = listed_ledgers(ledgers, "LedgerOwnerList")
     rows, errors = run(_owners(metadata_uri(), ledger_ids, also))
-    if errors and len(ledger_ids) == 1:
-        raise errors[0]
-    emit_sentences("LedgerOwnerList", rows, _COLUMNS, _sentence)
-    for error in errors:
-        note(str(error))
-    if errors:
-        raise typer.Exit(ExitCode.PARTIAL)
+    if len(ledger_ids) > 1 or not errors:
+        emit_sentences("LedgerOwnerList", rows, _COLUMNS, _sentence)
+    exit_if_failed(errors, len(ledger_ids), map(str, errors))
 
 
 async def _owners(

@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from bkctl.cli import confirm
-from bkctl.cli.arguments import LedgerArguments, PasswordFile, parse_ledger_ids, read_password
+from bkctl.cli.arguments import LedgerArguments, PasswordFile, read_password
 from bkctl.cli.commands.ledger.targets import (
     NAMED_STREAM,
     describe_list,
@@ -23,7 +23,7 @@ from bkctl.cli.option_checks import check_columns
 from bkctl.cli.render import Column, Row
 from bkctl.cli.run_admin import run_on_store
 from bkctl.cli.shared import ledger_sentences
-from bkctl.cli.shared.empty_lists import report_empty_list
+from bkctl.cli.shared.id_lists import listed_ledgers
 from bkctl.cli.shared.ledger_rows import with_stream
 from bkctl.cli.traits import Traits
 from bkctl.errors import BkctlError, ConflictError, NotEnoughBookiesError, UnauthorizedAccessError
@@ -79,10 +79,7 @@ def recover(ledgers: LedgerArguments, password_file: PasswordFile = None) -> Non
 
 
 def _stop_writers(kind: str, ledgers: list[str], password_file: Path | None, *, fence_only: bool) -> None:
-    ledger_ids = parse_ledger_ids(ledgers)
-    if not ledger_ids:
-        report_empty_list(kind)
-        return
+    ledger_ids = listed_ledgers(ledgers, kind)
     is_list = len(ledger_ids) > 1
     columns = _RECOVERY_LIST_COLUMNS if is_list else _RECOVERY_COLUMNS
     check_columns(columns)

@@ -4,16 +4,13 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
-import typer
-
-from bkctl.cli.arguments import LedgerArguments, parse_ledger_ids
+from bkctl.cli.arguments import LedgerArguments
 from bkctl.cli.confirm import note
 from bkctl.cli.context import metadata_store, metadata_uri
 from bkctl.cli.description import Description, Highlighted, Listing, emit_descriptions, is_described
 from bkctl.cli.event_loop import run
-from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.render import Column, Row
-from bkctl.cli.shared.empty_lists import report_empty_list
+from bkctl.cli.shared.id_lists import exit_if_failed, listed_ledgers
 from bkctl.cli.shared.ledger_rows import LEDGER_COLUMNS, STREAM_COLUMNS, ledger_row, quorums_text, with_stream
 from bkctl.errors import BkctlError
 from bkctl.runtime.text import count_of, format_bytes
@@ -51,19 +48,12 @@ def show(ledgers: LedgerArguments) -> None:
 
     Exit code 9: some ledgers could not be read.
     """
-    ledger_ids = parse_ledger_ids(ledgers)
-    if not ledger_ids:
-        report_empty_list("LedgerList")
-        return
+    ledger_ids = listed_ledgers(ledgers, "LedgerList")
     found = run(_read(metadata_uri(), ledger_ids, with_bookies=is_described()))
-    if found.errors and len(ledger_ids) == 1:
-        raise found.errors[0]
-    kind = "Ledger" if len(ledger_ids) == 1 else "LedgerList"
-    emit_descriptions(kind, found.rows, _COLUMNS, lambda row: _describe(row, found))
-    for error in found.errors:
-        note(str(error))
-    if found.errors:
-        raise typer.Exit(ExitCode.PARTIAL)
+    if len(ledger_ids) > 1 or not found.errors:
+        kind = "Ledger" if len(ledger_ids) == 1 else "LedgerList"
+        emit_descriptions(kind, found.rows, _COLUMNS, lambda row: _describe(row, found))
+    exit_if_failed(found.errors, len(ledger_ids), map(str, found.errors))
 
 
 async def _read(uri: str, ledger_ids: Sequence[LedgerId], *, with_bookies: bool) -> _Found:

@@ -3,16 +3,13 @@
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, TypeVar
 
-import typer
-
-from bkctl.cli.confirm import note
 from bkctl.cli.context import client_to_change
 from bkctl.cli.event_loop import run
-from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.next_steps import suggest_diagnosis
 from bkctl.cli.operation_events import show_events
 from bkctl.cli.options import global_options
 from bkctl.cli.render import Column
+from bkctl.cli.shared.id_lists import exit_if_failed
 from bkctl.cli.shared.ledger_rows import STREAM_COLUMNS
 from bkctl.errors import BkctlError
 from bkctl.operations.progress import ProgressCallback
@@ -65,8 +62,6 @@ def raise_failures(outcomes: Mapping[LedgerId, object]) -> None:
     if not errors:
         return
     first = next(iter(errors))
-    if len(outcomes) == 1:
-        with suggest_diagnosis(first):
-            raise errors[first]
-    note(f"failed for {describe_list(list(errors))}; why: bkctl ledger diagnose {first}")
-    raise typer.Exit(ExitCode.PARTIAL)
+    summary = f"failed for {describe_list(list(errors))}; why: bkctl ledger diagnose {first}"
+    with suggest_diagnosis(first):
+        exit_if_failed(list(errors.values()), len(outcomes), [summary])

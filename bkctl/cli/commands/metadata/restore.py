@@ -6,7 +6,7 @@ from typing import Annotated
 import typer
 
 from bkctl.cli.arguments import parse_ledger_ids
-from bkctl.cli.shared.empty_lists import selected_ledgers
+from bkctl.cli.shared.id_lists import selected_ledgers
 from bkctl.cli.shared.restore_backup import RESTORE_COLUMNS, restore_backup
 from bkctl.cli.standard_input import InputFile
 from bkctl.cli.traits import Traits

@@ -16,7 +16,7 @@ from bkctl.cli.option_checks import check_columns
 from bkctl.cli.options import global_options, is_dry_run
 from bkctl.cli.render import Column, Row, emit
 from bkctl.cli.run_admin import run_admin
-from bkctl.cli.shared.empty_lists import selected_ledgers
+from bkctl.cli.shared.id_lists import selected_ledgers
 from bkctl.cli.shared.restore_backup import (
     RESTORE_COLUMNS,
     STEP_COLUMNS,
