@@ -104,9 +104,10 @@ async def run_autorecovery(
         )
         auditor.statistics = metrics.auditor
         worker.statistics = fragment_replicator.statistics = metrics.worker
-        services = auditor.run, GapCheck(gap_parts).run, worker.run, partial(keep_maintenance, store)
-        others = [] if beside is None else [beside(store)]
-        await run_all([*others, *map(store.migration.run_unless_migrating, services)])
+        guarded = store.migration.run_unless_migrating
+        work = [] if beside is None else [beside(store)]
+        work += map(guarded, [auditor.run, GapCheck(gap_parts).run, worker.run])
+        await run_all([*work, guarded(partial(keep_maintenance, store))])
 
 
 def _checks(

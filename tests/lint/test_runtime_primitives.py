@@ -17,12 +17,15 @@ _PATTERNS = {  # each is searched for in the normalized source of a function
     "batches": r"(?m)^( +)for .*\bbatched\(.*\n(?:\1 .*\n)*?\1 .*(?:gather|run_all)\(",
     "window": r"(?:deque|Queue)\[asyncio\.Task",
 }
+_CANDIDATE = re.compile(r"\b2 ?\*|\*=? 2\b|asyncio\.Task|gather\(|run_all\(|create_task\(")  # saves time
 _ALLOWED = {
     "runtime/backoff.py double: back-off",
     # These are not maps: the tasks come and go on request, serve an endless queue, or follow from results.
     "localcluster/cluster.py supervise: workers",
     "autorecovery/worker/replication_worker.py _work: workers",
     "client/read/read_ahead.py batches: window",
+    # This one only waits for the journal after each batch.
+    "server/integrity/check.py _check_segment: batches",
     # A whole batch decides whether the next one starts.
     "autorecovery/gap_check/check.py _changed_ends: batches",
     "monitoring/past_events.py ledger_creation_events: batches",
@@ -38,9 +41,13 @@ _ALLOWED = {
 
 
 def _implementations(source: str) -> list[str]:
-    found = []
+    if not _CANDIDATE.search(source):
+        return []
+    found, lines = [], source.split("\n")
     for node in ast.walk(ast.parse(source)):
-        if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
+        if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef) and any(
+            map(_CANDIDATE.search, lines[node.lineno : node.end_lineno])
+        ):
             text = ast.unparse(node)
             found += [
                 f"{node.name}: {kind}" for kind, pattern in _PATTERNS.items() if re.search(pattern, text)

@@ -346,7 +346,7 @@ class FragmentReplicator:
             entries -= EntrySet.of_ranges(entries.step, (unreadable - excused).spans())
         missing = iter(entries - unreadable) if unreadable else fragment.entry_ids()
 
-        async def copy_batch(batch: list[int]) -> None:
+        async def copy_batch(batch: list[EntryId]) -> None:
             nonlocal unreadable
             while batch:
                 salvage = await self._copy_some(sources, target, batch)
