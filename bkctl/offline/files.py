@@ -7,7 +7,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from bkctl.errors import BadInputError, NotFoundError
-from bkctl.storage.fs import OsFs
+from bkctl.storage.fs import OsFs, open_file
 
 Read = Callable[[int, int], bytes]
 """`read(position, size_bytes)` returns those bytes, or fewer at the end of the file."""
@@ -32,11 +32,8 @@ def open_read_only(path: Path) -> Iterator[tuple[Read, int]]:
     """Open a regular file, and yield a read function and the file size. Raises as `file_status`."""
     size_bytes = file_status(path).st_size
     fs = OsFs()
-    fd = fs.open(path, os.O_RDONLY)
-    try:
+    with open_file(fs, path) as fd:
         yield lambda position, size: fs.read(fd, size, position), size_bytes
-    finally:
-        fs.close(fd)
 
 
 def data_end(read: Read, start: int, file_bytes: int) -> int:

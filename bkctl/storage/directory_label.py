@@ -8,7 +8,7 @@ from pathlib import Path
 from bkctl.errors import CorruptDataError
 from bkctl.formats import directory_label as fmt
 from bkctl.formats.directory_label import DirectoryLabel
-from bkctl.storage.fs import Fs, read_file, write_file
+from bkctl.storage.fs import Fs, open_file, read_file, write_file
 
 
 class UnexpectedLabelError(OSError):
@@ -35,8 +35,7 @@ def replace_label(fs: Fs, current: Path, old: DirectoryLabel, new: DirectoryLabe
     The check and the write use one descriptor, so that a remount cannot make another disk look current.
     Raises OSError, which may be UnexpectedLabelError.
     """
-    fd = fs.open(current / fmt.LABEL_NAME, os.O_RDWR)
-    try:
+    with open_file(fs, current / fmt.LABEL_NAME, os.O_RDWR) as fd:
         stored = old
         with suppress(OSError, CorruptDataError):  # the write repairs a bad sector
             stored = fmt.decode_label(fs.read(fd, fmt.LABEL_BYTES_MAX, 0))
@@ -44,5 +43,3 @@ def replace_label(fs: Fs, current: Path, old: DirectoryLabel, new: DirectoryLabe
             raise UnexpectedLabelError(errno.ESTALE, "it was rolled back or replaced", str(current.parent))
         fs.write(fd, fmt.encode_label(new), 0)
         fs.fsync(fd)
-    finally:
-        fs.close(fd)

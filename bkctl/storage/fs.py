@@ -15,7 +15,7 @@ import logging
 import os
 import threading
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Container, Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Protocol
@@ -154,12 +154,9 @@ class OsFs:
         return data
 
     def read_uncached(self, fd: int, buffer: memoryview, offset: int) -> int:
-        try:
+        with suppress_errno(_NOT_SUPPORTED):
             _bypass_cache(fd, True)
             return _read_into(fd, buffer, offset)
-        except OSError as error:
-            if error.errno not in _NOT_SUPPORTED:
-                raise
         _bypass_cache(fd, False)
         self.drop_cached(fd, offset, len(buffer))
         count = _read_into(fd, buffer, offset)
@@ -371,14 +368,37 @@ def flush_drive(directory: Path) -> None:
         OsFs().fsync_dir(directory)
 
 
+def is_disk_full(error: BaseException) -> bool:
+    """Return whether the error or one of its causes has the errno of a full disk or an exceeded quota."""
+    if isinstance(error, OSError) and error.errno in NO_SPACE:
+        return True
+    return error.__cause__ is not None and is_disk_full(error.__cause__)
+
+
 @contextmanager
-def suppress_no_space() -> Iterator[None]:
-    """Suppress an OSError that reports a full disk or an exceeded quota."""
+def suppress_errno(numbers: Container[int | None]) -> Iterator[None]:
+    """Suppress an OSError that has one of these numbers."""
     try:
         yield
     except OSError as error:
-        if error.errno not in NO_SPACE:
+        if error.errno not in numbers:
             raise
+
+
+@contextmanager
+def open_file(fs: Fs, path: Path, flags: int = os.O_RDONLY) -> Iterator[int]:
+    """Yield the descriptor of a file, and close it afterwards. Raises OSError."""
+    fd = fs.open(path, flags)
+    try:
+        yield fd
+    finally:
+        fs.close(fd)
+
+
+def size_of(fs: Fs, path: Path) -> int:
+    """Return the size of an existing file. Raises OSError."""
+    with open_file(fs, path) as fd:
+        return fs.size(fd)
 
 
 def read_file(fs: Fs, path: Path, size_bytes_max: int) -> bytes:
@@ -387,11 +407,8 @@ def read_file(fs: Fs, path: Path, size_bytes_max: int) -> bytes:
     Raises:
         OSError: The file cannot be read; FileNotFoundError if it does not exist.
     """
-    fd = fs.open(path, os.O_RDONLY)
-    try:
+    with open_file(fs, path) as fd:
         return fs.read(fd, min(fs.size(fd), size_bytes_max), 0)  # a read allocates all that it requests
-    finally:
-        fs.close(fd)
 
 
 def write_file(fs: Fs, path: Path, data: Buffer, *, sync: bool, create: bool = True) -> None:
@@ -402,22 +419,16 @@ def write_file(fs: Fs, path: Path, data: Buffer, *, sync: bool, create: bool = T
     Without `create`, a missing file raises FileNotFoundError.
     """
     existed = fs.exists(path)
-    fd = fs.open(path, os.O_WRONLY | os.O_CREAT if create else os.O_WRONLY)
-    try:
+    with open_file(fs, path, os.O_WRONLY | os.O_CREAT if create else os.O_WRONLY) as fd:
         fs.write(fd, data, 0)
         if fs.size(fd) > len(data):
             fs.truncate(fd, len(data))
         if sync:
             fs.fsync(fd)
-    finally:
-        fs.close(fd)
     if sync and not existed:
         fs.fsync_dir(path.parent)
 
 
 def sync_file(path: Path, fs: Fs) -> None:
-    descriptor = fs.open(path, os.O_RDONLY)
-    try:
+    with open_file(fs, path) as descriptor:
         fs.fsync(descriptor)
-    finally:
-        fs.close(descriptor)

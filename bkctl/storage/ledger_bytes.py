@@ -27,7 +27,7 @@ class LedgerBytes(Mapping[int, int]):
         """Count records of these sizes. Their entry `keys` must be in ascending order."""
         self.total += int(sizes.sum())
         ledger_ids = keys.view(">i8")[::2].astype(np.int64)  # without the entry ids
-        self._new.append(_summed(ledger_ids, sizes))
+        self._new.append(sum_by_ledger(ledger_ids, sizes))
         self._new_count += len(self._new[-1][0])
         if self._new_count > max(len(self._known[0]), _NEW_MIN):
             self._counts()
@@ -36,7 +36,7 @@ class LedgerBytes(Mapping[int, int]):
         if self._new:
             ledger_ids, sizes = map(np.concatenate, zip(self._known, *self._new, strict=True))
             order = ledger_ids.argsort(kind="stable")
-            self._known, self._new, self._new_count = _summed(ledger_ids[order], sizes[order]), [], 0
+            self._known, self._new, self._new_count = sum_by_ledger(ledger_ids[order], sizes[order]), [], 0
         return self._known
 
     def copy(self) -> "LedgerBytes":
@@ -78,7 +78,7 @@ class _Items(ItemsView[int, int]):
         return self._mapping.pairs()
 
 
-def _summed(ledger_ids: NDArray[np.int64], sizes: NDArray[np.int64]) -> Counts:
+def sum_by_ledger(ledger_ids: NDArray[np.int64], sizes: NDArray[np.int64]) -> Counts:
     """Return each of the ascending `ledger_ids` once, with the sum of its sizes."""
     if not len(ledger_ids):
         return ledger_ids, sizes

@@ -30,7 +30,7 @@ from bkctl.storage.directory_storage import (
 )
 from bkctl.storage.disk_executor import DiskExecutor, NewPool
 from bkctl.storage.entry_log import SIZE_BYTES_MAX
-from bkctl.storage.fs import NO_SPACE, Fs, suppress_no_space
+from bkctl.storage.fs import NO_SPACE, Fs, suppress_errno
 from bkctl.storage.index import LEDGERS_NAME, OpenIndexes, open_indexes
 from bkctl.storage.index.corruption import advising_rebuild, needs_rebuild
 from bkctl.storage.index.database import new_block_cache
@@ -321,7 +321,7 @@ class LedgerStorage:
             )  # fmt: skip
         for directory in self.directories:
             if not directory.offline:
-                with suppress_no_space():
+                with suppress_errno(NO_SPACE):
                     flush_now(directory)
 
     def _replay_entry(self, descriptor: LedgerDescriptor, entry_id: int, entry: bytes) -> None:

@@ -4,13 +4,12 @@ Readers of recent entries need those bytes. Evicting the rest lets the kernel re
 machine, writing 1 KiB costs 1.3 us on a fresh page and 0.25 us on a reused one.
 """
 
-import os
 from collections import deque
 from contextlib import suppress
 from pathlib import Path
 
 from bkctl.formats.entry_log import file_name
-from bkctl.storage.fs import Fs
+from bkctl.storage.fs import Fs, open_file
 
 _KEPT_BYTES = 256 << 20
 DROPPED_BYTES = 8 << 20  # evicted at a time; a VM's host temporarily reclaims free pages
@@ -45,9 +44,5 @@ class PageCacheWindow:
 
 def drop_from_page_cache(fs: Fs, path: Path, first: int, end: int) -> None:
     """Evict a byte range of a file from the page cache. Errors are ignored, as the file may be deleted."""
-    with suppress(OSError):
-        fd = fs.open(path, os.O_RDONLY)
-        try:
-            fs.drop_cached(fd, first, end - first)
-        finally:
-            fs.close(fd)
+    with suppress(OSError), open_file(fs, path) as fd:
+        fs.drop_cached(fd, first, end - first)

@@ -5,14 +5,13 @@ Otherwise it would create empty indexes, and report "no such ledger" for everyth
 Source: upstream DbLedgerStorage, SortedLedgerStorage, InterleavedLedgerStorage. Upstream starts regardless.
 """
 
-import os
 import re
 from contextlib import suppress
 from pathlib import Path
 
 from bkctl.errors import BookieStartError
 from bkctl.formats import entry_log as fmt
-from bkctl.storage.fs import Fs
+from bkctl.storage.fs import Fs, size_of
 from bkctl.storage.index import LEDGERS_NAME, LOCATIONS_NAME
 
 _HEX_DIRECTORY = re.compile(r"[0-9a-f]{1,2}")
@@ -80,21 +79,13 @@ def _database_file(index: Path, fs: Fs) -> Path | None:
     """Find a RocksDB file that contains data."""
     if fs.exists(index):
         for name in _names(index, fs):
-            if name.endswith(_DATA_SUFFIXES) and _size_bytes(index / name, fs):
+            if name.endswith(_DATA_SUFFIXES) and size_of(fs, index / name):
                 return index / name
     return None
 
 
-def _size_bytes(path: Path, fs: Fs) -> int:
-    descriptor = fs.open(path, os.O_RDONLY)
-    try:
-        return fs.size(descriptor)
-    finally:
-        fs.close(descriptor)
-
-
 def _log_with_entries(current: Path, fs: Fs) -> Path | None:
     for name in fs.listdir(current):
-        if fmt.parse_file_name(name) is not None and _size_bytes(current / name, fs) > fmt.FIRST_POSITION:
+        if fmt.parse_file_name(name) is not None and size_of(fs, current / name) > fmt.FIRST_POSITION:
             return current / name
     return None

@@ -22,7 +22,7 @@ from datetime import datetime
 from pathlib import Path
 
 from bkctl.errors import RefusedError
-from bkctl.storage.fs import Fs
+from bkctl.storage.fs import Fs, sync_file
 
 _BACKUP_SUFFIXES = {"ledgers": "PREV", "locations": "BACKUP"}  # upstream's names
 _FREE_BYTES_MIN = 16 << 20
@@ -84,7 +84,7 @@ class IndexSwap:
         """
         fs, parent = self._fs, self._current.parent
         for name in fs.listdir(self.path):
-            self._sync_file(self.path / name)
+            sync_file(self.path / name, self._fs)
         fs.fsync_dir(self.path)
         fs.fsync_dir(parent)
         exists = fs.exists(self._current)
@@ -118,13 +118,6 @@ class IndexSwap:
             raise
         self._fs.fsync_dir(self._current.parent)
         return True
-
-    def _sync_file(self, path: Path) -> None:
-        descriptor = self._fs.open(path, os.O_RDONLY)
-        try:
-            self._fs.fsync(descriptor)
-        finally:
-            self._fs.close(descriptor)
 
 
 def exchange(one: Path, other: Path) -> None:

@@ -23,7 +23,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 
 from bkctl.offline.cookies import VERSION_NAME
-from bkctl.storage.fs import Fs, read_file, write_file
+from bkctl.storage.fs import Fs, read_file, sync_file, write_file
 from bkctl.storage.storage_class import CHANGING_NAME
 
 _NEW, _BACKUP = "index.NEW-", "index.BACKUP-"
@@ -164,9 +164,5 @@ def _tree(directory: Path) -> Iterator[Path]:
 def _force(path: Path, fs: Fs) -> None:
     if path.is_dir():
         fs.fsync_dir(path)
-        return
-    descriptor = fs.open(path, os.O_RDONLY)
-    try:
-        fs.fsync(descriptor)
-    finally:
-        fs.close(descriptor)
+    else:
+        sync_file(path, fs)

@@ -34,7 +34,7 @@ from bkctl.server.disk_monitor import DirectoryReport, DirectoryRole
 from bkctl.server.tasks import Spawn
 from bkctl.storage.directory_record import write_copy, write_to_journals
 from bkctl.storage.directory_storage import DirectoryStorage
-from bkctl.storage.fs import suppress_no_space
+from bkctl.storage.fs import NO_SPACE, suppress_errno
 from bkctl.storage.ledger_ids import ascending_ids
 from bkctl.storage.offline_directory import OfflineDirectory
 from bkctl.storage.pools import Cancel, run_in, start_in
@@ -188,7 +188,7 @@ class DirectorySet:
         """Set the flag in every directory, because other versions set it only in the first one."""
         storage = self.disks.storage
         if await run_in(self._control, storage.needs_integrity_check, on_cancel=Cancel.ABANDON):
-            with suppress_no_space():
+            with suppress_errno(NO_SPACE):
                 await run_in(self._control, storage.set_needs_integrity_check, True, on_cancel=Cancel.ABANDON)
 
     async def record_replayed_fences(self) -> None:

@@ -1,15 +1,13 @@
 """Runs the steps of garbage collection, so that a failure is reported and retried."""
 
 import logging
-import os
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from pathlib import Path
 
 from bkctl.config.bookie import MIB, BookieSettings
 from bkctl.errors import BkctlError, MetadataStoreError
-from bkctl.storage.directory_storage import DirectoryStorage
-from bkctl.storage.fs import NO_SPACE, Fs
+from bkctl.storage.fs import Fs, is_disk_full
 from bkctl.storage.gc.directory import CompactionStoppedError
 from bkctl.storage.gc.reserve import ReserveFiles
 from bkctl.storage.ledger_storage import LedgerStorage
@@ -66,7 +64,7 @@ class Attempts:
         except (BkctlError, OSError) as error:
             text = self.errors[subject, step] = f"{subject}: {error}"
             # BlockingIOError means that another directory is going offline or online.
-            if isinstance(error, MetadataStoreError | BlockingIOError) or _is_disk_full(error):
+            if isinstance(error, MetadataStoreError | BlockingIOError) or is_disk_full(error):
                 self._on_temporary_failure()
             log.error("garbage collection of %s failed, the next run retries: %s", subject, error)
             return text
@@ -78,7 +76,7 @@ class Attempts:
         try:
             await work()
         except (BkctlError, OSError) as error:
-            if not (self.has_garbage and _is_disk_full(error)):
+            if not (self.has_garbage and is_disk_full(error)):
                 raise
             if not await run_in(self._storage.shared_pool, self._files().release, on_cancel=Cancel.ABANDON):
                 raise
@@ -97,19 +95,13 @@ class Attempts:
             await run_in(self._storage.shared_pool, replenish, on_cancel=Cancel.ABANDON)
 
     def _files(self) -> ReserveFiles:
-        return _reserve_files(self._settings, self._shared_fs, self._storage.directories)
-
-
-def _is_disk_full(error: Exception) -> bool:
-    """Return whether the message reports a full disk; a failure to open an index has no errno."""
-    return any(os.strerror(number) in str(error) for number in NO_SPACE)
-
-
-def _reserve_files(settings: BookieSettings, fs: Fs, directories: Sequence[DirectoryStorage]) -> ReserveFiles:
-    size_bytes = settings.reserve_file_bytes
-    if size_bytes < 0:
-        size_bytes = settings.write_cache_mib * MIB // len(directories) + _INDEX_RESERVE_BYTES
-    ledger_currents = (directory.directory for directory in directories if not directory.offline)
-    indexes = enumerate(settings.index_directories)
-    index_currents = (Path(path, "current") for number, path in indexes if not directories[number].offline)
-    return ReserveFiles(fs, [*dict.fromkeys((*ledger_currents, *index_currents))], size_bytes)
+        settings, directories = self._settings, self._storage.directories
+        size_bytes = settings.reserve_file_bytes
+        if size_bytes < 0:
+            size_bytes = settings.write_cache_mib * MIB // len(directories) + _INDEX_RESERVE_BYTES
+        ledger_currents = (directory.directory for directory in directories if not directory.offline)
+        indexes = enumerate(settings.index_directories)
+        index_currents = (Path(path, "current") for n, path in indexes if not directories[n].offline)
+        return ReserveFiles(
+            self._shared_fs, [*dict.fromkeys((*ledger_currents, *index_currents))], size_bytes
+        )

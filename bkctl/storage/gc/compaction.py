@@ -37,11 +37,10 @@ transactionally.
 
 import errno
 import logging
-import os
 import re
 from collections import Counter
 from collections.abc import Callable, Collection, Generator, Iterable, Iterator, Sequence
-from contextlib import closing, contextmanager, suppress
+from contextlib import closing, suppress
 from dataclasses import dataclass, field
 from functools import cache, partial
 from itertools import filterfalse
@@ -54,11 +53,10 @@ from bkctl.formats import index as index_format
 from bkctl.formats.entry_log import ScannedEntry
 from bkctl.formats.record_scan import has_crc
 from bkctl.storage.directory_storage import DirectoryStorage
-from bkctl.storage.fs import Fs
+from bkctl.storage.fs import Fs, open_file, size_of, suppress_errno
 from bkctl.storage.gc.log_usage import (
     EntryLogUsage,
     has_map_checksum,
-    open_log,
     read_log,
     read_metadata,
     scan_log,
@@ -79,6 +77,7 @@ log = logging.getLogger(__name__)
 _REWRITTEN_ENTRIES_MAX = 256  # per batch; a rewrite reads each of them from the disk
 _REWRITTEN_BYTES_MAX = 1 << 20
 
+# Hard links are unsupported, or a file has too many of them.
 _NO_LINKS = frozenset((errno.EPERM, errno.EOPNOTSUPP, errno.ENOSYS, errno.EMLINK))
 
 _COMPACTED = re.compile(r"([0-9a-f]{1,8})\.log\.([0-9a-f]{1,8})\.compacted")
@@ -287,8 +286,8 @@ class Compactor:
         return confirmed or not (yield from self._keep_after_full_search(log_id))
 
     def _delete(self, log_id: int) -> int:
-        with open_log(self._fs, self._directory / fmt.file_name(log_id)) as (_, size_bytes):
-            self._usage.forget(log_id)
+        size_bytes = size_of(self._fs, self._directory / fmt.file_name(log_id))
+        self._usage.forget(log_id)
         self._storage.delete_log(log_id)
         self._fs.fsync_dir(self._directory)
         return size_bytes
@@ -374,14 +373,14 @@ class Compactor:
     def _publish(self, log_id: int, sources: Collection[int]) -> None:
         """Link the finished log under its final name, after the markers that identify its sources."""
         compacting = self._directory / fmt.compacting_name(log_id)
-        with _without_links():
+        with suppress_errno(_NO_LINKS):
             for source in sources:
                 self._fs.link(compacting, self._directory / fmt.compacted_name(log_id, source))
         self._link_or_rename(compacting, self._directory / fmt.file_name(log_id))
         self._fs.fsync_dir(self._directory)
 
     def _link_or_rename(self, old: Path, new: Path) -> None:
-        with _without_links():
+        with suppress_errno(_NO_LINKS):
             self._fs.link(old, new)
             return
         self._fs.rename(old, new)
@@ -429,23 +428,10 @@ def _append(copy: OutputLog, records: Records) -> Copied:
     return Copied(len(records), int(records.sizes.sum()))
 
 
-@contextmanager
-def _without_links() -> Iterator[None]:
-    """Suppress an OSError that reports unsupported hard links, or too many of them."""
-    try:
-        yield
-    except OSError as error:
-        if error.errno not in _NO_LINKS:
-            raise
-
-
 def _batches_of(fs: Fs, path: Path) -> Iterator[Records]:
     """Yield the entries of a log in batches. Raises as `scan_log`."""
-    fd = fs.open(path, os.O_RDONLY)
     cached_from = 0
-    try:
+    with open_file(fs, path) as fd:
         for records in scan_log(partial(read_log, fs, fd), fs.size(fd)):
             yield records
             cached_from = drop_behind(fs, fd, cached_from, int(records.positions[-1]))
-    finally:
-        fs.close(fd)

@@ -17,7 +17,6 @@ Invariants:
 Source: upstream GarbageCollectorThread.extractMetaFromEntryLogs, PersistentEntryLogMetadataMap.
 """
 
-import os
 from collections.abc import Callable, Collection, Iterator, Mapping, MutableMapping, Set
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
@@ -32,7 +31,7 @@ from bkctl.formats import entry_log as fmt
 from bkctl.formats.entry_log import Header, Read
 from bkctl.formats.entry_log_metadata import EntryLogMetadata, decode, encode
 from bkctl.runtime.sharded_dict import ShardedDict, dict_for
-from bkctl.storage.fs import Fs
+from bkctl.storage.fs import Fs, open_file
 from bkctl.storage.gc.log_ledgers import LogLedgers
 from bkctl.storage.gc.records import Records
 from bkctl.storage.scrub.uncached import is_bad_data
@@ -230,11 +229,8 @@ class EntryLogUsage:
 @contextmanager
 def open_log(fs: Fs, path: Path) -> Iterator[tuple[Read, int]]:
     """Open a file, and yield a function like `read_log` and the file size. Raises OSError."""
-    fd = fs.open(path, os.O_RDONLY)
-    try:
+    with open_file(fs, path) as fd:
         yield partial(read_log, fs, fd), fs.size(fd)
-    finally:
-        fs.close(fd)
 
 
 def read_log(fs: Fs, fd: int, position: int, size_bytes: int) -> bytes:

@@ -7,6 +7,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from bkctl.formats.entry_log import SIZE_BYTES, ScannedBatch, ScannedEntry
+from bkctl.storage.ledger_bytes import sum_by_ledger
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,10 +62,6 @@ class Records:
 
     def ledger_bytes(self) -> dict[int, int]:
         """Return the bytes of each ledger, including size fields, as in a ledgers map."""
-        if not self:
-            return {}
         order = self.ledger_ids.argsort(kind="stable")
-        ascending = self.ledger_ids[order]
-        starts = np.concatenate(([0], np.flatnonzero(ascending[1:] != ascending[:-1]) + 1))
-        sums = np.add.reduceat(self.sizes[order] + SIZE_BYTES, starts)
-        return dict(zip(ascending[starts].tolist(), sums.tolist(), strict=True))
+        ledger_ids, sums = sum_by_ledger(self.ledger_ids[order], self.sizes[order] + SIZE_BYTES)
+        return dict(zip(ledger_ids.tolist(), sums.tolist(), strict=True))

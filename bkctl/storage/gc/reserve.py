@@ -13,7 +13,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 
-from bkctl.storage.fs import Fs
+from bkctl.storage.fs import Fs, open_file
 
 log = logging.getLogger(__name__)
 
@@ -44,13 +44,10 @@ class ReserveFiles:
             if fs.exists(path):
                 fs.unlink(path)
         elif fs.usable_bytes(directory) >= 2 * size_bytes:
-            fd = fs.open(path, os.O_WRONLY | os.O_CREAT)
-            try:
+            with open_file(fs, path, os.O_WRONLY | os.O_CREAT) as fd:
                 if fs.size(fd) != size_bytes:
                     fs.truncate(fd, 0)
                     fs.allocate(fd, 0, size_bytes)
-            finally:
-                fs.close(fd)
 
     def release(self) -> bool:
         """Delete the files on the disks that are out of space. Return whether there was one."""

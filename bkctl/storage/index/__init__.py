@@ -71,12 +71,30 @@ def _nothing() -> None:
     """The default `OnBatch`."""
 
 
-class LocationsIndex:
-    """Maps 16-byte entry keys to the locations of entries."""
+class _Index:
+    """An open database, whose errors name its path."""
 
     def __init__(self, path: Path, database: "Engine") -> None:
         self._path = path
         self._database = database
+
+    def records(self, first: bytes = b"", end: bytes | None = None) -> Iterator[list[tuple[bytes, bytes]]]:
+        """Yield the (key, value) pairs from `first` up to but excluding `end`, in ascending batches.
+
+        Raises OSError or CorruptDataError after yielding everything that precedes the corruption.
+        """
+        with translate_errors(self._path):
+            yield from iter_batches(self._database.scan, first, end)
+
+    def close(self) -> None:
+        close_database(self._path, self._database)
+
+
+class LocationsIndex(_Index):
+    """Maps 16-byte entry keys to the locations of entries."""
+
+    def __init__(self, path: Path, database: "Engine") -> None:
+        super().__init__(path, database)
         self._deleted = 0  # ledgers deleted since the last explicit memtable flush
         self.estimated_count = 0  # at the last `open`, `sync` or `compact`, which purges deleted entries
         self.has_garbage = False  # whether locations were deleted or moved since a compaction began
@@ -223,24 +241,12 @@ class LocationsIndex:
         with translate_errors(self._path):
             return min(self._database.table_bytes(), _COMPACTION_BYTES_MAX)
 
-    def records(self, first: bytes = b"", end: bytes | None = None) -> Iterator[list[tuple[bytes, bytes]]]:
-        """Yield the (key, value) pairs from `first` up to but excluding `end`, in ascending batches.
 
-        Raises OSError or CorruptDataError after yielding everything that precedes the corruption.
-        """
-        with translate_errors(self._path):
-            yield from iter_batches(self._database.scan, first, end)
-
-    def close(self) -> None:
-        close_database(self._path, self._database)
-
-
-class LedgersIndex:
+class LedgersIndex(_Index):
     """Stores each ledger's master key, fence, explicit LAC and limbo flag. A bookie loads it at startup."""
 
     def __init__(self, path: Path, database: "Engine") -> None:
-        self._path = path
-        self._database = database
+        super().__init__(path, database)
         self._rebuilt: set[int] = set()  # ledgers with a 16-byte key; see formats.index
 
     @classmethod
@@ -270,11 +276,6 @@ class LedgersIndex:
         with translate_errors(self._path):
             found = iter_batches(self._database.scan, *fmt.tombstone_key_range())
             return fmt.entry_ids_of_keys(key for key, _ in chain.from_iterable(found))
-
-    def records(self) -> Iterator[list[tuple[bytes, bytes]]]:
-        """Yield the stored (key, value) pairs, ascending, in batches. Raises OSError, CorruptDataError."""
-        with translate_errors(self._path):
-            yield from iter_batches(self._database.scan)
 
     def write(
         self,
@@ -339,16 +340,9 @@ class LedgersIndex:
             self._database.put(fmt.STORAGE_FLAGS_KEY, fmt.pack_storage_flags(flags))
         self.sync()
 
-    def close(self) -> None:
-        close_database(self._path, self._database)
 
-
-class EntryLogMetadataIndex:
+class EntryLogMetadataIndex(_Index):
     """Caches the ledgers of each entry log in upstream's optional `metadata-cache`. It can be rebuilt."""
-
-    def __init__(self, path: Path, database: "Engine") -> None:
-        self._path = path
-        self._database = database
 
     @classmethod
     def open(cls, path: Path, owner: Path | None = None) -> "EntryLogMetadataIndex":
@@ -393,9 +387,6 @@ class EntryLogMetadataIndex:
     def sync(self) -> None:
         with translate_errors(self._path):
             self._database.sync()
-
-    def close(self) -> None:
-        close_database(self._path, self._database)
 
 
 def _parts(ledger_ids: Iterable[int]) -> Iterator[list[int]]:

@@ -35,9 +35,6 @@ _NOT_LINKED = ("LOCK", "LOG", "rocksdict-config.json")  # every open writes thes
 _LOCKED = "While lock file"  # in RocksDB's message if another process holds the lock
 _OPEN_ATTEMPTS = 3  # a running bookie may replace files during an attempt
 _OPEN_PAUSE_S = 0.1
-_NO_SPACE_MESSAGES = {
-    number: os.strerror(number) for number in NO_SPACE
-}  # as they appear in RocksDB's messages
 
 
 class BlockCache(NamedTuple):
@@ -70,7 +67,7 @@ def open_database(path: Path, cache: BlockCache | None, mode: Mode, owner: Path 
         return _new_engine(path, cache, mode, owner)
     except Exception as exc:  # rocksdict raises no narrower class
         reason = _describe_lock(path, exc) if _LOCKED in str(exc) else exc
-        raise BookieStartError(f"cannot open the index {path}: {reason}") from exc
+        raise BookieStartError(f"cannot open the index {path}: {reason}") from _os_error(exc, path)
 
 
 def _describe_lock(path: Path, error: Exception) -> str:
@@ -156,13 +153,14 @@ def translate_errors(path: Path) -> Iterator[None]:
         raise
     except Exception as exc:
         if str(exc).startswith("Corruption"):
-            raise CorruptDataError(f"index {path}: {_message(exc, path)}") from exc
-        raise OSError(_errno_of(exc), f"index {path}: {_message(exc, path)}") from exc
+            raise CorruptDataError(f"index {path}: {_message(exc, path)}") from _os_error(exc, path)
+        raise _os_error(exc, path) from exc
 
 
-def _errno_of(exc: Exception) -> int:
-    """Return the errno for a full disk or quota if RocksDB's message reports one, and otherwise EIO."""
-    return next((number for number, text in _NO_SPACE_MESSAGES.items() if text in str(exc)), errno.EIO)
+def _os_error(exc: Exception, path: Path) -> OSError:
+    """Return RocksDB's error with the errno of a full disk or quota if its text reports one, or with EIO."""
+    number = next((each for each in NO_SPACE if os.strerror(each) in str(exc)), errno.EIO)
+    return OSError(number, f"index {path}: {_message(exc, path)}")
 
 
 def _message(exc: Exception, path: Path) -> str:

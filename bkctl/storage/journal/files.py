@@ -5,7 +5,6 @@ Source: upstream Journal.
 
 import errno
 import logging
-import os
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import replace
@@ -18,7 +17,7 @@ from bkctl.formats import journal_commit, small_files
 from bkctl.formats.journal import JournalRecord, RecordKind, Scan, ScanEnd, Stop
 from bkctl.formats.small_files import ZERO_MARK, LogMark
 from bkctl.runtime.text import count_of
-from bkctl.storage.fs import Fs, read_file, write_file
+from bkctl.storage.fs import Fs, open_file, read_file, size_of, write_file
 from bkctl.storage.journal import tail
 
 log = logging.getLogger(__name__)
@@ -91,7 +90,7 @@ def replay(
                 raise
             log.warning("the rest of %s is skipped: %s", path, error)
             skipped()
-        read_bytes += _size(fs, path) - offset
+        read_bytes += size_of(fs, path) - offset
         progress(read_bytes)
 
 
@@ -102,7 +101,7 @@ def first_replayable(directory: Path, fs: Fs, mark: LogMark) -> LogMark | None:
         path = Path(directory, journal_format.file_name(ids.pop(0)))
         with suppress(CorruptDataError):
             _check_mark(fs, path, mark.offset)
-            if mark.offset <= _size(fs, path):
+            if mark.offset <= size_of(fs, path):
                 return mark
     return LogMark(ids[0], 0) if ids else None
 
@@ -110,31 +109,20 @@ def first_replayable(directory: Path, fs: Fs, mark: LogMark) -> LogMark | None:
 def replay_bytes(directory: Path, fs: Fs, mark: LogMark) -> int:
     """Return the size of the journal from `mark` on, which bounds what a replay reads. Raises OSError."""
     return sum(
-        _size(fs, Path(directory, journal_format.file_name(journal_id)))
+        size_of(fs, Path(directory, journal_format.file_name(journal_id)))
         - (mark.offset if journal_id == mark.journal_id else 0)
         for journal_id in journal_ids(fs, directory)
         if journal_id >= mark.journal_id
     )
 
 
-def _size(fs: Fs, path: Path) -> int:
-    fd = fs.open(path, os.O_RDONLY)
-    try:
-        return fs.size(fd)
-    finally:
-        fs.close(fd)
-
-
 def _synced_end(fs: Fs, directory: Path, journal_id: int) -> int:
     """Return the size up to which a file was synced according to its successor, or 0."""
     try:
-        fd = fs.open(Path(directory, journal_format.file_name(journal_id + 1)), os.O_RDONLY)
+        with open_file(fs, Path(directory, journal_format.file_name(journal_id + 1))) as fd:
+            header = journal_commit.parse_header(fs.read(fd, journal_format.HEADER_BYTES, 0))
     except FileNotFoundError:
         return 0
-    try:
-        header = journal_commit.parse_header(fs.read(fd, journal_format.HEADER_BYTES, 0))
-    finally:
-        fs.close(fd)
     return 0 if header is None else header.previous_end
 
 
@@ -144,12 +132,9 @@ def _check_mark(fs: Fs, path: Path, offset: int) -> None:
     A valid mark directly follows a record, or padding of the usual size.
     """
     before_bytes = min(offset, journal_format.SECTOR_BYTES)
-    fd = fs.open(path, os.O_RDONLY)
-    try:
+    with open_file(fs, path) as fd:
         around = fs.read(fd, before_bytes + 4, offset - before_bytes)
         beyond = offset > fs.size(fd)
-    finally:
-        fs.close(fd)
     if beyond or any(around):
         return
     for scan in scan_file(fs, path):
@@ -185,16 +170,13 @@ def scan_file(fs: Fs, path: Path, offset: int = 0) -> Iterator[Scan]:
         CorruptDataError: The format version is unknown, or the offset is past the end of the file.
         OSError: The file cannot be read.
     """
-    fd = fs.open(path, os.O_RDONLY)
-    try:
+    with open_file(fs, path) as fd:
         version = journal_format.parse_header(fs.read(fd, journal_format.HEADER_BYTES, 0))
         last_record = max(offset, journal_format.data_start(version))
         for scan in _scans(fs, fd, path, version, offset):
             if scan.records:
                 last_record = scan.records[-1].position
             yield replace(scan, end=scan.end and _with_groups_behind(fs, fd, version, scan.end, last_record))
-    finally:
-        fs.close(fd)
 
 
 def scan_untorn(
@@ -205,8 +187,7 @@ def scan_untorn(
     check_digest: tail.DigestCheck = lambda _record: None,
 ) -> Iterator[Scan]:
     """Scan like `scan_file`, but end before the first torn record. None lies before `synced_end`."""
-    fd = fs.open(path, os.O_RDONLY)
-    try:
+    with open_file(fs, path) as fd:
         read = partial(fs.read, fd)
         start = read(journal_format.HEADER_BYTES, 0)
         version, header = journal_format.parse_header(start), journal_commit.parse_header(start)
@@ -223,20 +204,15 @@ def scan_untorn(
                     # A running bookie truncates or seals a file after it has removed its name.
                     raise FileNotFoundError(errno.ENOENT, "it was deleted while it was read", str(path))
                 yield scan
-    finally:
-        fs.close(fd)
 
 
 def torn_tail_start(fs: Fs, path: Path) -> int | None:
     """Return where the torn records of an unsealed entry log begin, according to its commit records."""
-    fd = fs.open(path, os.O_RDONLY)
-    try:
+    with open_file(fs, path) as fd:
         header = journal_commit.parse_header(fs.read(fd, journal_format.HEADER_BYTES, 0))
         if header is None:
             return None
         complete, _ = tail.complete_end(partial(fs.read, fd), fs.size(fd), header)
-    finally:
-        fs.close(fd)
     for scan in scan_file(fs, path, complete):
         # An interrupted sealing has cut off the last commit record, or overwritten it with the ledgers map.
         if (scan.end and scan.end.stop is Stop.END_OF_FILE) or any(r.ledger_id == -1 for r in scan.records):

@@ -35,7 +35,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, TypeAlias
 from bkctl.formats import journal as journal_format
 from bkctl.formats.small_files import ZERO_MARK, LogMark
 from bkctl.native import extension
-from bkctl.storage.fs import NO_SPACE, Buffer, Fs, NativeFs, SyncFailedError, suppress_no_space
+from bkctl.storage.fs import NO_SPACE, Buffer, Fs, NativeFs, SyncFailedError, suppress_errno
 from bkctl.storage.journal.channel import JournalChannel, WriteGroup
 from bkctl.storage.journal.files import journal_ids
 from bkctl.storage.journal.settings import JournalSettings
@@ -174,7 +174,7 @@ class Journal:
         assert self._thread is None, "started twice"
         ids = journal_ids(self._fs, self._settings.directory)
         first_id = max(ids[-1] if ids else now_ms, after_id) + 1
-        with suppress_no_space():
+        with suppress_errno(NO_SPACE):
             self._open_file(first_id)
         name = f"journal {self._settings.directory}"
         self._thread = threading.Thread(target=self._run, args=(first_id,), name=name, daemon=True)
@@ -368,7 +368,7 @@ class Journal:
         if not self._unsynced:
             file.drop_cached()
         if full and not last:
-            with suppress_no_space():  # without space for a new file, the old one keeps growing
+            with suppress_errno(NO_SPACE):  # without space for a new file, the old one keeps growing
                 self._open_file(file.journal_id + 1)
                 file.close()
         if ending:

@@ -2,14 +2,13 @@
 
 import errno
 import mmap
-import os
 from itertools import pairwise
 from pathlib import Path
 
 from bkctl.errors import CorruptDataError
 from bkctl.formats import entry_log as fmt
 from bkctl.formats.index import unpack_entry_key
-from bkctl.storage.fs import DIRECT_ALIGNMENT, Fs
+from bkctl.storage.fs import DIRECT_ALIGNMENT, Fs, open_file, size_of
 
 _NEARBY_BYTES = 128 << 10  # read together with an entry, because the next entries are usually wanted too
 
@@ -38,11 +37,8 @@ def read_range(fs: Fs, path: Path, first: int, end: int, buffer: memoryview) -> 
     slow scrub does not keep the space of a deleted log.
     """
     start = first - first % DIRECT_ALIGNMENT
-    fd = fs.open(path, os.O_RDONLY)
-    try:
+    with open_file(fs, path) as fd:
         count = fs.read_uncached(fd, buffer[: _round_up(end - start)], start)
-    finally:
-        fs.close(fd)
     return buffer[first - start : min(count, end - start)]
 
 
@@ -63,13 +59,9 @@ def read_around_bad_blocks(fs: Fs, path: Path, first: int, end: int) -> bytes:
 def file_size(fs: Fs, path: Path) -> int:
     """Return the size of a file, or 0 if it does not exist. Raises OSError."""
     try:
-        fd = fs.open(path, os.O_RDONLY)
+        return size_of(fs, path)
     except FileNotFoundError:
         return 0
-    try:
-        return fs.size(fd)
-    finally:
-        fs.close(fd)
 
 
 def _round_up(size_bytes: int) -> int:
