@@ -4,7 +4,7 @@ import asyncio
 import sys
 from collections import deque
 from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Iterable
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from typing import Any, Generic, Self, TypeVar
 
 T = TypeVar("T")
@@ -17,6 +17,13 @@ async def cancel(tasks: Iterable["asyncio.Future[Any] | None"]) -> None:
     for task in started:
         task.cancel()
     await asyncio.gather(*started, return_exceptions=True)
+
+
+async def wait_for(event: asyncio.Event, timeout_s: float | None) -> None:
+    """Wait until the event is set or the time has passed. None waits without a limit."""
+    with suppress(TimeoutError):
+        async with asyncio.timeout(timeout_s):
+            await event.wait()
 
 
 @asynccontextmanager

@@ -54,7 +54,7 @@ class Attempts:
     def forget(self, subject: str) -> None:
         self.errors = {key: text for key, text in self.errors.items() if key[0] != subject}
 
-    async def run(self, subject: str, step: str, work: Callable[[], Awaitable[None]]) -> str:
+    async def run(self, subject: str, step: str, work: Callable[[], Awaitable[object]]) -> str:
         """Do `work`, and return why it did not finish, or ""."""
         try:
             await self._with_reserve(work)
@@ -71,7 +71,7 @@ class Attempts:
         self.errors.pop((subject, step), None)
         return ""
 
-    async def _with_reserve(self, work: Callable[[], Awaitable[None]]) -> None:
+    async def _with_reserve(self, work: Callable[[], Awaitable[object]]) -> None:
         """Do `work`. If the disk is too full for it, release the reserve files and do it again."""
         try:
             await work()

@@ -19,13 +19,13 @@ import asyncio
 import logging
 import math
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from contextlib import suppress
 from functools import partial
 from pathlib import Path
 
 from bkctl.config.bookie import BookieSettings
 from bkctl.formats.entry_log import file_name
 from bkctl.formats.pause_reasons import DISK_FULL
+from bkctl.runtime.tasks import wait_for
 from bkctl.server.bookie import Bookie
 from bkctl.server.disk_monitor import DirectoryReport
 from bkctl.server.gc import planner
@@ -37,9 +37,11 @@ from bkctl.server.gc.ledger_deletion import LedgerDeletion
 from bkctl.server.gc.ledgers import GarbageLedgerFinder
 from bkctl.server.gc.load import ClientLoad
 from bkctl.server.gc.outlook import Circumstances, Outlook, outlook_of
+from bkctl.server.gc.planner import MAJOR, MINOR
 from bkctl.server.gc.policy import CompactionType, GcPolicy
 from bkctl.server.gc.pressure import Disk, disks_by_path
 from bkctl.server.gc.schedule import Schedule, now_s
+from bkctl.server.gc.searches import Scope, Searches
 from bkctl.server.gc.space import DirectorySpace, disk_uses
 from bkctl.server.gc.status import GcCounters, GcPhase, GcStatus
 from bkctl.server.gc.survey import Survey
@@ -111,16 +113,12 @@ class GarbageCollector:
         self._moved_searches = Job(spawn, self._search_moved)
         self._removals = bookie.removals
         self._grace = GraceKeeper(self._shared, self._workers, self._delete_expired, self._hand_off_expired)
-        self._ends_grace = False  # in the next search, which an operator has requested
-        self._ends_moved_grace = False  # likewise
-        self._repeats_moved_search = False  # because a restart or a failure has interrupted its deletions
-        self._moved_search_s = -math.inf  # when the last one ended
+        self._deleted, self._moved = Searches(), Searches()
         self._reports: Sequence[DirectoryReport] = ()
         self._disks: Mapping[str, Disk] = {}
         self._changed = asyncio.Event()  # the next collection may be due earlier
         self._search_took_s = 0.0
         self._added_bytes = 0  # at the last search
-        self._has_searched = False  # since the start
         self._has_deletions = False  # in the last search
         self._last_deletion_s = -math.inf
         self._retry_at_s, self._retry_s = math.inf, _RETRY_S
@@ -171,7 +169,7 @@ class GarbageCollector:
         # so deletions count for one regular interval.
         has_recent_deletions = now_s() - self._last_deletion_s < self.policy.interval_s
         expects_deletions = not self.policy.is_interval_fixed and (
-            has_recent_deletions or self._searches.is_running or not self._has_searched
+            has_recent_deletions or self._searches.is_running or not self._deleted.has_run
         )
         expects_deletions |= bool(self._removals.deleted)
         expects_deletions &= not self._shared.garbage.is_paused
@@ -212,8 +210,9 @@ class GarbageCollector:
     async def _continue_schedule(self, worker: DirectoryWorker) -> None:
         await worker.resume_grace_periods()
         await worker.continue_schedule()
-        self._repeats_moved_search = bool(self._removals.moved) and self.policy.moved_interval_s > 0
-        if self._removals.deleted or self._repeats_moved_search:  # no period ends without a search
+        has_moved = bool(self._removals.moved) and self.policy.moved_interval_s > 0
+        self._moved.owed = Scope.EXPIRED if has_moved else Scope.NONE
+        if self._removals.deleted or has_moved:  # no period ends without a search
             self._retry_at_s = now_s()
         self._changed.set()
 
@@ -226,9 +225,7 @@ class GarbageCollector:
         while True:
             self._changed.clear()
             if (wait_s := self._next_collection_s()) > 0:
-                with suppress(TimeoutError):
-                    async with asyncio.timeout(wait_s):
-                        await self._changed.wait()
+                await wait_for(self._changed, wait_s)
             else:
                 await self.collect()
 
@@ -236,7 +233,7 @@ class GarbageCollector:
         """Search for deleted ledgers, and start the work that follows from that. Grace periods apply."""
         await self._searches.run()
         self._start_sweeps()
-        if self._is_moved_search_due():
+        if not self._moved_searches.is_running and self._is_moved_search_due():
             self._moved_searches.start()
         self._count_run()
 
@@ -247,25 +244,22 @@ class GarbageCollector:
     def _next_collection_s(self) -> float:
         added_bytes: float = self._shared.load.added_bytes - self._added_bytes
         disks = self._pressed_disks()
-        if not self._has_searched and any(disk.pressure for disk in disks):
+        if not self._deleted.has_run and any(disk.pressure for disk in disks):
             added_bytes = math.inf  # the adds before the start are unknown
         interval_s = planner.collection_interval_s(self.policy, disks, added_bytes, self._search_took_s)
         last_s = min(schedule.collection_s for schedule in self._schedules)
         return max(0.0, min(last_s + interval_s, self._retry_at_s) - now_s())
 
-    def _is_moved_deletion_due(self) -> bool:
-        if self._repeats_moved_search:
-            return True
+    def _scheduled_moved_scope(self) -> Scope:
         took_s = self._shared.ledgers.moved_search_s
         since_s = now_s() - min(schedule.moved_replicas_s for schedule in self._schedules)
-        return since_s >= planner.moved_interval_s(self.policy, self._pressed_disks(), took_s)
+        is_due = since_s >= planner.moved_interval_s(self.policy, self._pressed_disks(), took_s)
+        return Scope.EXPIRED if is_due else Scope.NONE
 
     def _is_moved_search_due(self) -> bool:
-        if self._moved_searches.is_running:
-            return False
         took_s = self._shared.ledgers.moved_search_s
         interval_s = planner.moved_search_interval_s(self._pressed_disks(), took_s)
-        return self._is_moved_deletion_due() or now_s() - self._moved_search_s >= interval_s
+        return self._moved.is_due(self._scheduled_moved_scope(), interval_s, now_s())
 
     def _retry_soon(self) -> None:
         if self._retry_at_s == math.inf:
@@ -282,17 +276,15 @@ class GarbageCollector:
             worker.start_collection()
 
     async def _delete_missing(self) -> None:
-        shared, began_s = self._shared, now_s()
+        shared, began_s, scope = self._shared, now_s(), self._deleted.begin(Scope.EXPIRED)
         self._added_bytes = shared.load.added_bytes
-        ends_grace, self._ends_grace = self._ends_grace, False
+        delete = partial(shared.ledgers.delete_missing, ends_grace=scope is Scope.ALL)
         if not shared.attempts.errors:
             self._retry_s = _RETRY_S
         self._retry_at_s = math.inf
-        has_deleted = await self._attempt_deletion(
-            partial(shared.ledgers.delete_missing, ends_grace=ends_grace)
-        )
-        self._has_deletions = has_deleted or bool(self._removals.deleted)
-        self._has_searched, self._search_took_s = True, now_s() - began_s
+        self._has_deletions = await self._attempt_deletion(delete) or bool(self._removals.deleted)
+        self._deleted.end(now_s())
+        self._search_took_s = now_s() - began_s
         for schedule in self._schedules:
             schedule.collection_s = now_s()
         self._grace.note_search()
@@ -314,22 +306,17 @@ class GarbageCollector:
     async def _hand_off_expired(self) -> None:
         shared = self._shared
         if await shared.attempts.run(_LEDGERS, "moved", shared.ledgers.hand_off_expired):
-            self._repeats_moved_search = True
+            self._moved.owed = Scope.EXPIRED
         if not shared.garbage.is_paused:
             self._start_sweeps()
 
     async def _search_moved(self) -> None:
         """Delete the moved replicas, or only find them for the status if a setting keeps them."""
-        shared = self._shared
-
-        async def only_find() -> None:
-            await shared.ledgers.find_moved()
-
-        is_requested, self._ends_moved_grace = self._ends_moved_grace, False
-        deletes = is_requested or self._is_moved_deletion_due()
-        work = partial(shared.ledgers.delete_moved, ends_grace=is_requested) if deletes else only_find
-        if not await shared.attempts.run(_LEDGERS, "moved", work):
-            self._moved_search_s, self._repeats_moved_search = now_s(), False
+        shared, scope = self._shared, self._moved.begin(self._scheduled_moved_scope())
+        deletes = scope is not Scope.NONE
+        delete = partial(shared.ledgers.delete_moved, ends_grace=scope is Scope.ALL)
+        if not await shared.attempts.run(_LEDGERS, "moved", delete if deletes else shared.ledgers.find_moved):
+            self._moved.end(now_s())
             for schedule in self._schedules if deletes else ():
                 schedule.moved_replicas_s = now_s()
         self._grace.note_search()
@@ -361,15 +348,16 @@ class GarbageCollector:
             kinds = _chosen(minor or force, major or force)
             if kinds:
                 self._skipped = None
-            self._ends_grace = not keeps_deleted
+            self._deleted.requested = Scope.EXPIRED if keeps_deleted else Scope.ALL
             await self._searches.run()
             if not self._shared.attempts.errors.get((_LEDGERS, "deleted")):
                 await self._await_moved_search()
             self._shared.attempts.has_garbage |= force
             requests = (worker.collect_on_request(kinds, force=force) for worker in self._online_workers)
             obstacles = await asyncio.gather(*requests)
-            paused = [kind for kind, reasons in self._shared.paused.items() if reasons]
-            refusals = [planner.request_obstacle(self.policy, kind, paused) for kind in kinds]
+            refusals = [
+                planner.request_obstacle(self.policy, each, self._shared.paused_kinds) for each in kinds
+            ]
             if kinds and (reason := refusals[-1] if all(refusals) else next(filter(None, obstacles), "")):
                 self._skipped = reason
                 log.warning("a requested compaction is skipped: %s", reason)
@@ -377,7 +365,7 @@ class GarbageCollector:
 
     async def _await_moved_search(self) -> None:
         """Search for moved replicas before a requested compaction copies them. Dead logs do not wait."""
-        self._ends_moved_grace = self.policy.moved_interval_s > 0
+        self._moved.requested = Scope.ALL if self.policy.moved_interval_s > 0 else Scope.NONE
         ended = self._moved_searches.start()
         try:
             await asyncio.wait_for(ended.wait(), _SLOW_SEARCH_S)
@@ -401,27 +389,22 @@ class GarbageCollector:
 
     def status(self) -> GcStatus:
         """Return a snapshot of the collector's state."""
-        shared, workers, minor, major = (
-            self._shared,
-            self._workers,
-            CompactionType.MINOR,
-            CompactionType.MAJOR,
-        )
-        shared.counters.minor_compactions = max(schedule.counts[minor] for schedule in self._schedules)
-        shared.counters.major_compactions = max(schedule.counts[major] for schedule in self._schedules)
-        compacting = [worker for worker in workers if worker.goal is not None]
+        shared, workers = self._shared, self._workers
+        shared.counters.minor_compactions = max(schedule.counts[MINOR] for schedule in self._schedules)
+        shared.counters.major_compactions = max(schedule.counts[MAJOR] for schedule in self._schedules)
+        compacting = [worker for worker in workers if worker.compaction is not None]
         sources = [
             each.collector.directory / file_name(i) for each in compacting for i in each.collector.sources
         ]
         surveys = [worker.sweeper.survey or Survey() for worker in workers]
         return GcStatus(
             phase=self.phase,
-            compaction=next((worker.goal.kind for worker in workers if worker.goal), None),
+            compaction=next((worker.compaction.kind for worker in workers if worker.compaction), None),
             current_log=sources[0] if sources else None,
             counters=shared.counters,
             last_run_s=None if self._last_run_s is None else now_s() - self._last_run_s,
-            last_minor_s=self._since_compaction_s(minor),
-            last_major_s=self._since_compaction_s(major),
+            last_minor_s=self._since_compaction_s(MINOR),
+            last_major_s=self._since_compaction_s(MAJOR),
             paused={kind: reasons for kind in CompactionType if (reasons := self._pause_reasons(kind))},
             damaged={
                 worker.collector.directory / file_name(log_id): reason
@@ -480,4 +463,4 @@ class GarbageCollector:
 
 
 def _chosen(minor: bool, major: bool) -> Sequence[CompactionType]:
-    return [*[CompactionType.MINOR] * minor, *[CompactionType.MAJOR] * major]
+    return [*[MINOR] * minor, *[MAJOR] * major]

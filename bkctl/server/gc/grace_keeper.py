@@ -5,13 +5,13 @@ import logging
 import math
 from collections import Counter
 from collections.abc import Awaitable, Callable, Sequence
-from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 
 import numpy as np
 
 from bkctl.errors import BkctlError
+from bkctl.runtime.tasks import wait_for
 from bkctl.runtime.text import count_of
 from bkctl.server.gc import shortage
 from bkctl.server.gc.job import Job
@@ -95,9 +95,7 @@ class GraceKeeper:
                 self._start_if_due(self._hand_offs, ledgers.next_hand_off_s),
                 _clamp(_STORE_UPTIME_SHARE * (now_s() - self._started_s), _STORE_INTERVAL_S),
             )
-            with suppress(TimeoutError):
-                async with asyncio.timeout(wait_s if self._deleted or self._moved else None):
-                    await self._changed.wait()
+            await wait_for(self._changed, wait_s if self._deleted or self._moved else None)
 
     def _start_if_due(self, job: Job, due_s: float) -> float:
         """Return how long to wait before the next call."""

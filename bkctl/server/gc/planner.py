@@ -20,9 +20,10 @@ A fixed setting always takes precedence; see `policy`. `outlook` explains the re
 Source: none. Upstream has only the schedules, and suspends compactions on a disk that is almost full.
 """
 
+import enum
 import math
 from collections.abc import Collection, Iterable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 
 from bkctl.server.gc.policy import CompactionType, GcPolicy
@@ -119,23 +120,36 @@ def _overrides_intervals(policy: GcPolicy, disk: Disk) -> bool:
 # -- the goal of a directory's compactions -----------------------------------------------------------
 
 
-@dataclass(frozen=True, slots=True)
-class DirectoryState:
-    """What decides whether one ledger directory is compacted.
+class Stage(enum.IntEnum):
+    """The stages of a request, in their order; see `agenda`."""
 
-    Attributes:
-        since_s: The time since the last scheduled or requested compaction of each kind.
-        paused: The kinds that an operator has paused.
-        requested: The kinds that an operator has requested.
-        awaits_moved_replicas: Whether moved replicas are being verified, which a compaction would still copy.
-    """
+    SWEEPING = enum.auto()
+    QUEUED = enum.auto()  # for the next round
+    SERVING = enum.auto()  # that round has begun
+    ANSWERED = enum.auto()  # it has finished the pass, and continues with others that are due
+    ENDED = enum.auto()  # the operator no longer waits
 
-    disk: Disk
-    index_disk: Disk
-    since_s: Mapping[CompactionType, float]
-    paused: Collection[CompactionType] = ()
-    requested: Collection[CompactionType] = ()
-    awaits_moved_replicas: bool = False
+
+@dataclass(slots=True)
+class Request:
+    """An operator's request to one directory. `obstacle` is why its round was not completed, or ""."""
+
+    kinds: Collection[CompactionType] = ()
+    is_forced: bool = False
+    stage: Stage = Stage.SWEEPING
+    obstacle: str = ""
+
+    def wants(self, kind: CompactionType) -> bool:
+        return kind in self.kinds and self.stage < Stage.ANSWERED
+
+    def advance(self, completed: Stage) -> None:
+        """Enter the next stage if the request is in the `completed` one."""
+        if self.stage is completed:
+            self.stage = Stage(completed + 1)
+
+    def note_obstacle(self, obstacle: str) -> None:
+        if self.stage >= Stage.SERVING:
+            self.obstacle = obstacle
 
 
 @dataclass(frozen=True, slots=True)
@@ -150,10 +164,46 @@ class Goal:
     is_scheduled: bool
 
 
+@dataclass(frozen=True, slots=True)
+class Pass:
+    """A pass in progress. The threshold of its goal follows the pressure."""
+
+    goal: Goal
+    began_s: float
+
+
+class Step(enum.Enum):
+    """What follows a compaction of a pass."""
+
+    CONTINUE = enum.auto()
+    FINISH = enum.auto()  # the pass counts as done
+    STOP = enum.auto()  # it stays due
+    REPLACE = enum.auto()  # likewise, and a new round starts for another goal
+
+
+@dataclass(frozen=True, slots=True)
+class DirectoryState:
+    """What decides whether one ledger directory is compacted.
+
+    Attributes:
+        since_s: The time since the last scheduled or requested compaction of each kind.
+        paused: The kinds that an operator has paused.
+        awaits_moved_replicas: Whether moved replicas are being verified, which a compaction would still copy.
+    """
+
+    disk: Disk
+    index_disk: Disk
+    since_s: Mapping[CompactionType, float]
+    paused: Collection[CompactionType] = ()
+    request: Request = field(default_factory=Request)
+    running: Pass | None = None
+    awaits_moved_replicas: bool = False
+
+
 def choose_goal(policy: GcPolicy, state: DirectoryState) -> Goal | None:
     """Return the compaction that should run now, preferring major to minor."""
     for kind in (MAJOR, MINOR):
-        if kind in state.requested and not request_obstacle(policy, kind, state.paused):
+        if state.request.wants(kind) and not request_obstacle(policy, kind, state.paused):
             return Goal(kind, ratio_of(policy, kind, state.disk), is_scheduled=True)
     allowed = [kind for kind in (MAJOR, MINOR) if may_run(policy, state, kind)]
     for kind in allowed:
@@ -167,6 +217,24 @@ def choose_goal(policy: GcPolicy, state: DirectoryState) -> Goal | None:
             ratio = min(urgent_ratio(state.disk), ratio_of(policy, kind, state.disk))
             return Goal(kind, ratio, is_scheduled=False)
     return None
+
+
+def next_step(policy: GcPolicy, state: DirectoryState, now_s: float) -> tuple[Step, Pass | None]:
+    """Return what follows a compaction of the running pass, and the pass that is in progress then."""
+    running, goal = state.running, choose_goal(policy, state)
+    if running is None or goal is None:
+        return Step.STOP, None
+    if (goal.kind, goal.is_scheduled) == (running.goal.kind, running.goal.is_scheduled):
+        is_overdue = 0 < policy.compactions[goal.kind].time_s_max < now_s - running.began_s
+        return Step.FINISH if is_overdue else Step.CONTINUE, Pass(goal, running.began_s)
+    if state.request.stage is Stage.SERVING and state.request.wants(goal.kind):  # it awaits only this round
+        return Step.CONTINUE, Pass(goal, now_s)
+    return Step.REPLACE, None
+
+
+def should_abort(policy: GcPolicy, state: DirectoryState, kind: CompactionType) -> bool:
+    """Return whether a running compaction of this kind has been paused or suspended."""
+    return kind in state.paused or (is_suspended(policy, state, kind) and not state.request.wants(kind))
 
 
 def request_obstacle(policy: GcPolicy, kind: CompactionType, paused: Collection[CompactionType]) -> str:

@@ -6,15 +6,10 @@ The file is only a hint: without it, or with a time in the future, an interval b
 
 import asyncio
 from collections import Counter
-from contextlib import suppress
-from pathlib import Path
 
-from bkctl.errors import CorruptDataError
-from bkctl.formats import gc_schedule
 from bkctl.formats.gc_schedule import ScheduleTimes
 from bkctl.runtime.timestamps import now_ms
 from bkctl.server.gc.policy import CompactionType
-from bkctl.storage.fs import Fs, read_file, write_file
 
 
 def now_s() -> float:
@@ -60,17 +55,3 @@ class Schedule:
         began = [now_s() - max(0, now_ms() - each) / 1000 for each in times]
         self.collection_s, self.moved_replicas_s, *compactions = began
         self._compaction_s = dict(zip(CompactionType, compactions, strict=True))
-
-
-def load_times(fs: Fs, current: Path) -> ScheduleTimes | None:
-    """Return the stored times, or None if there are no valid ones. Blocks."""
-    try:
-        return gc_schedule.decode(read_file(fs, current / gc_schedule.NAME, gc_schedule.SIZE_BYTES + 1))
-    except (OSError, CorruptDataError):
-        return None
-
-
-def store_times(fs: Fs, current: Path, times: ScheduleTimes) -> None:
-    """Store the times if the disk allows it. Blocks."""
-    with suppress(OSError):
-        write_file(fs, current / gc_schedule.NAME, gc_schedule.encode(times), sync=False)

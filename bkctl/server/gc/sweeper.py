@@ -63,6 +63,10 @@ class Shared:
     spawn: Spawn
     on_freed: Callable[[], None]
 
+    @property
+    def paused_kinds(self) -> list[CompactionType]:
+        return [kind for kind, reasons in self.paused.items() if reasons]
+
 
 class Sweeper:
     """Sweeps one directory, on the event loop.

@@ -9,7 +9,7 @@ import logging
 import math
 from collections.abc import Collection, Iterator, Mapping
 from contextlib import suppress
-from dataclasses import replace
+from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
 
@@ -17,20 +17,22 @@ import numpy as np
 from numpy.typing import NDArray
 
 from bkctl.errors import BkctlError
+from bkctl.runtime.tasks import wait_for
 from bkctl.runtime.text import count_of, format_bytes
 from bkctl.server.gc import planner, shortage, space
+from bkctl.server.gc.agenda import Agenda
 from bkctl.server.gc.clearance import ClearedLedgers
-from bkctl.server.gc.grace_file import GraceFile
 from bkctl.server.gc.job import Job
-from bkctl.server.gc.planner import DirectoryState, Goal
+from bkctl.server.gc.planner import DirectoryState, Goal, Request, Stage, Step
 from bkctl.server.gc.policy import CompactionType
 from bkctl.server.gc.pressure import Disk
 from bkctl.server.gc.removals import LedgerIds
-from bkctl.server.gc.schedule import Schedule, load_times, now_s, store_times
+from bkctl.server.gc.schedule import Schedule, now_s
 from bkctl.server.gc.status import GcPhase
 from bkctl.server.gc.survey import Reserves, logs_with
 from bkctl.server.gc.sweeper import Shared, Sweeper
 from bkctl.server.gc.thread import GcThread
+from bkctl.server.gc.time_files import TimeFiles
 from bkctl.storage.fs import Fs
 from bkctl.storage.gc import ranking
 from bkctl.storage.gc.compaction import CompactionResult, Copied, Steps
@@ -44,11 +46,20 @@ _MEASURE_INTERVAL_S_MIN = 1.0
 _MEASURE_IDLE_FACTOR = 100  # a measurement lists every file
 
 
+@dataclass(slots=True)
+class Compaction:
+    """A compaction in progress. While it `is_stepping`, the thread runs one of its batches."""
+
+    kind: CompactionType
+    steps: Steps[CompactionResult]
+    aborted: asyncio.Event = field(default_factory=asyncio.Event)
+    is_stepping: bool = False
+
+
 class DirectoryWorker:
-    """Sweeps and compacts one directory as `planner` decides. Use it on the event loop.
+    """Sweeps and compacts one directory as `planner` and `agenda` decide. Use it on the event loop.
 
     Attributes:
-        goal: That of the running compaction, or None.
         entry_bytes: The mean size of the entries that were copied last, or 0.
         checked_disks: The disks of its entry logs and of its index at the last disk check, or None.
     """
@@ -68,7 +79,7 @@ class DirectoryWorker:
         self.cleared = cleared
         self.schedule = schedule
         self.files = space.FileBytes()
-        self.goal: Goal | None = None
+        self.compaction: Compaction | None = None
         self.entry_bytes = 0.0
         self.checked_disks: tuple[Disk, Disk] | None = None
         pool = shared.bookie.storage.new_pool(1, "gc")
@@ -85,27 +96,17 @@ class DirectoryWorker:
         self._fs = fs
         self._index_current = index_current
         self._disks: tuple[Disk, Disk] | None = None  # of the entry logs and of the index
-        self._compactions = Job(shared.spawn, self._attempt_compactions)
+        self._rounds = Job(shared.spawn, self._run_round)
         self._measurements = Job(shared.spawn, self._measure)
         self._number = number
-        self._grace_file = GraceFile(fs, collector.directory, shared.checkpointer.check_directories)
+        self._times = TimeFiles(fs, collector.directory, shared.checkpointer.check_directories)
         self._grace_stores = Job(shared.spawn, self._store_grace_periods)
         self._measure_again_s = now_s()
-        self._requested: Collection[CompactionType] = ()
-        self._is_forced = False
-        self._is_request_swept = False  # so that the next pass sees the garbage that the request has found
-        self._obstacle = ""  # of the last pass
-        self._has_failed = False  # since the last collection
-        self._failed_logs: set[int] = set()  # likewise; their compaction has left them in place
-        self._irreducible_logs: dict[int, int] = {}  # with their live bytes; see `_note_irreducible`
-        # The passes that ended during a clearance, each with the `cleared_count_at_survey` of that time.
-        self._premature_passes: dict[CompactionType, int] = {}
-        self._is_stepping = False  # the thread runs a batch of a compaction
-        self._aborted = asyncio.Event()
+        self._agenda = Agenda(shared.policy)
 
     @property
     def phase(self) -> GcPhase:
-        return self.sweeper.phase if self.goal is None else GcPhase.COMPACTING
+        return self.sweeper.phase if self.compaction is None else GcPhase.COMPACTING
 
     @property
     def state(self) -> DirectoryState | None:
@@ -115,8 +116,9 @@ class DirectoryWorker:
         return DirectoryState(
             *self._disks,
             self.schedule.since_s,
-            paused=[kind for kind, reasons in self._shared.paused.items() if reasons],
-            requested=self._requested,
+            paused=self._shared.paused_kinds,
+            request=self._agenda.request,
+            running=self._agenda.running,
             awaits_moved_replicas=self._shared.ledgers.is_verifying,
         )
 
@@ -125,7 +127,8 @@ class DirectoryWorker:
         return None if state is None else planner.choose_goal(self._shared.policy, state)
 
     def _should_end_log(self, usage: LogUsage) -> bool:
-        includes_all = self._is_forced or not self.collector.storage.accepts_adds
+        is_forced = self._agenda.request.is_forced and self._agenda.request.stage is Stage.SWEEPING
+        includes_all = is_forced or not self.collector.storage.accepts_adds
         return planner.should_end_log(usage, self._choose_goal(), includes_all=includes_all)
 
     def _target_bytes(self) -> int:
@@ -136,7 +139,7 @@ class DirectoryWorker:
     async def continue_schedule(self) -> None:
         """Continue the stored schedule, or store a new one."""
         with suppress(CompactionStoppedError):
-            times = await self.thread.call(partial(load_times, self._fs, self.collector.directory))
+            times = await self.thread.call(self._times.load_schedule)
             if times is None:
                 await self._store_schedule()
             else:
@@ -150,35 +153,33 @@ class DirectoryWorker:
             return
         self.collector.storage.limit_logs(disk.log_bytes)
         self.follow_pauses()
-        if disk.pressure and not (self._compactions.is_running or self._has_failed) and self._has_sources():
-            self._compactions.start()
+        if disk.pressure and not self._rounds.is_running and self._can_compact():
+            self._rounds.start()
         if now_s() >= self._measure_again_s and not self._measurements.is_running:
             self._measurements.start()
 
     @property
     def is_freeing(self) -> bool:
         """Whether a sweep or a compaction is running or about to start."""
-        return self.phase is not GcPhase.IDLE or (not self._has_failed and self._has_sources())
+        return self.phase is not GcPhase.IDLE or self._can_compact()
 
-    def _has_sources(self) -> bool:
-        goal = self._choose_goal()
+    def _can_compact(self) -> bool:
+        goal = None if self._agenda.failure else self._choose_goal()
         return goal is not None and bool(self._choose_sources(goal))
 
     def follow_pauses(self) -> None:
         """Abort the running compaction if its kind has been paused or suspended. That loses no data."""
-        goal, state = self.goal, self.state
-        if goal is None or state is None:
-            return
-        is_suspended = planner.is_suspended(self._shared.policy, state, goal.kind)
-        if goal.kind in state.paused or (is_suspended and goal.kind not in state.requested):
-            self._aborted.set()
-            if self._is_stepping:
+        running, state = self.compaction, self.state
+        if running and state and planner.should_abort(self._shared.policy, state, running.kind):
+            running.aborted.set()
+            if running.is_stepping:
                 self.collector.stopped.set()
 
     def stop(self) -> None:
         """Abort all work, because the directory has gone offline or the bookie stops."""
         self.thread.stop()
-        self._aborted.set()
+        if self.compaction:
+            self.compaction.aborted.set()
 
     def start_collection(self) -> None:
         """Delete the dead logs after a search for garbage ledgers, and start the compactions that are due."""
@@ -187,45 +188,36 @@ class DirectoryWorker:
 
     async def _collect(self) -> None:
         await self._sweep_after_search(awaits_clearance=False)
-        if not self._compactions.is_running:
-            self._compactions.start()
+        if not self._rounds.is_running:
+            self._rounds.start()
 
     async def collect_on_request(self, kinds: Collection[CompactionType], *, force: bool) -> str:
         """Collect, and wait for these `kinds` of compaction. Return why they were not completed, or "".
 
         Without `kinds`, this waits only for due compactions that were not already running.
         """
-        self._requested, self._is_forced = kinds, force
+        request = self._agenda.request = Request(kinds, force)
         try:
             self.sweeper.examine_again(corrupt_logs=force)
             await self._sweep_after_search(awaits_clearance=True)
-            self._is_forced = False
-            if self.sweeper.failure or (self._compactions.is_running and not kinds):
+            if self.sweeper.failure or (self._rounds.is_running and not kinds):
                 return self.sweeper.failure
-            self._is_request_swept = True
-            await self._compactions.run()
-            return self._obstacle or self.collector.unindexed.warning
+            request.advance(Stage.SWEEPING)
+            await self._rounds.run()
+            return request.obstacle or self.collector.unindexed.warning
         finally:
-            self._requested, self._is_forced, self._is_request_swept = (), False, False
+            request.stage = Stage.ENDED
 
     async def _sweep_after_search(self, *, awaits_clearance: bool) -> None:
         await self.sweeper.run(awaits_clearance=awaits_clearance)
-        self._has_failed = bool(self.sweeper.failure)
-        self._failed_logs.clear()
-        if not self._has_failed:
+        self._agenda.note_collection(self.sweeper.failure)
+        if not self.sweeper.failure:
             await self._store_schedule()
             await self._measurements.run()
 
     async def _store_schedule(self) -> None:
-        times = self.schedule.times()
-
-        def store() -> None:
-            with suppress(OSError):  # nothing may be written to a directory that was replaced
-                self._shared.checkpointer.check_directories()
-                store_times(self._fs, self.collector.directory, times)
-
         with suppress(CompactionStoppedError):
-            await self.thread.call(store)
+            await self.thread.call(partial(self._times.store_schedule, self.schedule.times()))
 
     async def _measure(self) -> None:
         began_s, journal_logs = now_s(), self.collector.storage.journal_logs
@@ -249,7 +241,7 @@ class DirectoryWorker:
         """Continue the periods that an earlier start has stored."""
         removals = self._shared.bookie.removals
         with suppress(CompactionStoppedError):
-            deleted, moved = await self.thread.call(self._grace_file.load)
+            deleted, moved = await self.thread.call(self._times.load_periods)
             removals.deleted.resume(deleted, now_s())
             removals.moved.resume(moved, now_s())
 
@@ -262,7 +254,7 @@ class DirectoryWorker:
         both = removals.deleted.records(now_s()), removals.moved.records(now_s())
 
         def store() -> None:
-            self._grace_file.store(*(records[self._is_own(records["ledger_id"])] for records in both))
+            self._times.store_periods(*(records[self._is_own(records["ledger_id"])] for records in both))
 
         with suppress(CompactionStoppedError):
             await self.thread.call(store)
@@ -292,14 +284,13 @@ class DirectoryWorker:
 
     # -- compactions -------------------------------------------------------------------------------
 
-    async def _attempt_compactions(self) -> None:
-        self._obstacle = ""
-        if self._has_failed or self.sweeper.survey is None:
-            self._obstacle = self.sweeper.failure
+    async def _run_round(self) -> None:
+        agenda = self._agenda
+        if agenda.failure or self.sweeper.survey is None:
+            agenda.skip_round(self.sweeper.failure)
             return
         subject, compacted = str(self.collector.directory), self._shared.counters.compacted_logs
-        if failure := await self._shared.attempts.run(subject, "compaction", self._compact_while_due):
-            self._obstacle, self._has_failed = failure, True
+        agenda.end_round(await self._shared.attempts.run(subject, "compaction", self._compact_while_due))
         with suppress(CompactionStoppedError):
             await self.thread.call(self.cleared.trim)
         if self._shared.counters.compacted_logs > compacted:
@@ -308,108 +299,81 @@ class DirectoryWorker:
 
     async def _compact_while_due(self) -> None:
         """Rewrite the repaired logs, and run each pass that is due, until a new request arrives."""
-        serves_request = self._is_request_swept
-        self._repeat_premature_passes()
+        agenda, sweeper = self._agenda, self.sweeper
+        agenda.begin_round()
+        for kind in agenda.take_repeats(sweeper.cleared_count_at_survey, is_clearing=sweeper.is_clearing):
+            self.schedule.make_due(kind, self._shared.policy.compactions[kind].interval_s)
         if self._choose_goal() is not None:
             await self._update_free_space()
         if self.collector.storage.corruption.rewritable_logs:
             await self._rewrite_repaired()
-        finished: set[CompactionType] = set()  # a pass may last longer than its interval
-        while (goal := self._choose_goal()) is not None and not (goal.is_scheduled and goal.kind in finished):
-            began_s = now_s()
-            if not (await self._run_pass(goal) and goal.is_scheduled):
+        while agenda.begin_pass(self.state, now_s()):
+            while (step := await self._compact_next()) is Step.CONTINUE:
+                pass
+            if step is Step.REPLACE:
+                self._rounds.start()
+            if step is not Step.FINISH:
                 return
-            finished.add(goal.kind)
-            if serves_request:
-                self._requested = ()
-            if self.sweeper.is_clearing:
-                self._premature_passes[goal.kind] = self.sweeper.cleared_count_at_survey
-            self.schedule.note_compaction(goal.kind, began_s)
+            finished = agenda.finish_pass(sweeper.cleared_count_at_survey, is_clearing=sweeper.is_clearing)
+            if finished is None:
+                return
+            self.schedule.note_compaction(finished.goal.kind, finished.began_s)
             await self._store_schedule()
 
-    def _repeat_premature_passes(self) -> None:
-        """Make a pass due again if it has missed logs that a concurrent clearance has released since."""
-        for kind, cleared_count in [*self._premature_passes.items()]:
-            has_missed_logs = self.sweeper.cleared_count_at_survey > cleared_count
-            if has_missed_logs:
-                self.schedule.make_due(kind, self._shared.policy.compactions[kind].interval_s)
-            if has_missed_logs or not self.sweeper.is_clearing:
-                del self._premature_passes[kind]
-
-    async def _run_pass(self, goal: Goal) -> bool:
-        """Compact the logs that the goal selects. Return False if another goal has replaced it."""
-        time_s_max = self._shared.policy.compactions[goal.kind].time_s_max
-        end_s = now_s() + time_s_max
-        while sources := self._choose_sources(goal):
-            await self._compact(goal, self.collector.compact(sources), sources)
-            current = self._choose_goal()
-            if self._compactions.is_requested_again or current is None:
-                return False
-            if (current.kind, current.is_scheduled) != (goal.kind, goal.is_scheduled):
-                self._compactions.start()
-                return False
-            if time_s_max > 0 and end_s < now_s():
-                return True
-            goal = current  # its threshold follows the pressure
-        if too_large := self._count_too_large(goal):
-            self._obstacle = (
+    async def _compact_next(self) -> Step:
+        """Compact the next logs of the running pass, if it has any."""
+        agenda = self._agenda
+        assert agenda.running is not None
+        goal = agenda.running.goal
+        if sources := self._choose_sources(goal):
+            await self._compact(Compaction(goal.kind, self.collector.compact(sources)), set(sources))
+            return agenda.continue_pass(self.state, now_s(), is_round_queued=self._rounds.is_requested_again)
+        remaining = ranking.below(self._candidates(), goal.ratio)
+        if too_large := sum(not self._fits(each.usage) for each in remaining):
+            agenda.request.note_obstacle(
                 f"{self.collector.directory} has too little free space to compact"
                 f" {count_of(too_large, 'entry log')}; delete ledgers, remove foreign files, or grow the disk"
             )
-        return True
+        return Step.FINISH
 
     def _candidates(self) -> Iterator[Candidate]:
-        ranked = () if self.sweeper.survey is None else self.sweeper.survey.ranked
-        return (
-            each
-            for each in ranked
-            if each.log_id not in self._failed_logs
-            and self._irreducible_logs.get(each.log_id) != each.usage.live_bytes
-        )
+        return self._agenda.candidates(self.sweeper.survey.ranked if self.sweeper.survey else ())
 
     def _choose_sources(self, goal: Goal) -> list[int]:
         if self._disks is None:
             return []
         return planner.choose_sources(self._shared.policy, self._disks[0], self._candidates(), goal.ratio)
 
-    def _count_too_large(self, goal: Goal) -> int:
-        return sum(not self._fits(each.usage) for each in ranking.below(self._candidates(), goal.ratio))
-
     def _fits(self, usage: LogUsage) -> bool:
         return self._disks is not None and planner.fits(self._shared.policy, self._disks[0], usage.live_bytes)
 
     async def _rewrite_repaired(self) -> None:
         """Rewrite the logs that the scrubber has repaired, as a minor compaction that is always due."""
-        goal = Goal(CompactionType.MINOR, 0, is_scheduled=False)
-        while (state := self.state) is not None and goal.kind not in state.paused:
+        kind = CompactionType.MINOR
+        while (state := self.state) is not None and kind not in state.paused:
             assert self.sweeper.survey is not None
             repaired = self.sweeper.survey.repaired
-            wanted = [i for i in repaired if i not in self._failed_logs and self._fits(repaired[i])]
-            if not wanted or planner.is_suspended(self._shared.policy, state, goal.kind):
+            wanted = [i for i in repaired if i not in self._agenda.failed_logs and self._fits(repaired[i])]
+            if not wanted or planner.is_suspended(self._shared.policy, state, kind):
                 return
-            await self._compact(goal, self.collector.rewrite(wanted[0]), wanted[:1])
+            await self._compact(Compaction(kind, self.collector.rewrite(wanted[0])), {wanted[0]})
 
-    async def _compact(self, goal: Goal, steps: Steps[CompactionResult], sources: list[int]) -> None:
+    async def _compact(self, compaction: Compaction, sources: set[int]) -> None:
         """Run one compaction, and bring the survey and the free space up to date."""
-        self.goal = goal
-        self._aborted.clear()
-        chosen = set(sources)
-        usages = {each.log_id: each.usage for each in self._candidates() if each.log_id in chosen}
+        self.compaction = compaction
+        usages = {each.log_id: each.usage for each in self._candidates() if each.log_id in sources}
         try:
-            done = await self._run_steps(steps)
+            done = await self._run_steps(compaction)
             self._count(done)
-            self._note_irreducible(done, usages)
             # A log that waits for a clearance is tried again, as soon as it is a candidate again.
-            self._failed_logs.update(
-                set(sources) - set(done.deleted_ids) - self.collector.unindexed.kept.keys()
-            )
-            await self.sweeper.run(awaits_clearance=bool(self._requested))
+            self._agenda.note_compaction(done, usages, sources - self.collector.unindexed.kept.keys())
+            await self.sweeper.run(awaits_clearance=any(map(self._agenda.request.wants, CompactionType)))
         except (BkctlError, OSError, CompactionStoppedError):
-            await self.thread.abandon(steps)
+            await self.thread.abandon(compaction.steps)
             await self.sweeper.run(awaits_clearance=False)  # which frees the space of the partial output
             raise
         finally:
-            self.goal = None
+            self.compaction = None
         if self.sweeper.failure:
             raise CompactionStoppedError
         await self._update_free_space()
@@ -421,12 +385,12 @@ class DirectoryWorker:
         if self._disks is not None:
             self._disks = replace(self._disks[0], usable_bytes=usable_bytes), self._disks[1]
 
-    async def _run_steps(self, steps: Steps[CompactionResult]) -> CompactionResult:
+    async def _run_steps(self, compaction: Compaction) -> CompactionResult:
         shared = self._shared
         while True:
             async with self.sweeper.turn:
                 began_s = now_s()
-                reached = await self._advance(steps)
+                reached = await self._advance(compaction)
             if not isinstance(reached, Copied):
                 return reached
             if reached.entries:
@@ -437,33 +401,18 @@ class DirectoryWorker:
                 shared.policy, self._disks[0], reached, now_s() - began_s, has_clients=shared.load.is_active()
             )
             if pause_s > 0:
-                with suppress(TimeoutError):
-                    async with asyncio.timeout(pause_s):
-                        await self._aborted.wait()
+                await wait_for(compaction.aborted, pause_s)
 
-    async def _advance(self, steps: Steps[CompactionResult]) -> Copied | CompactionResult:
-        if self._aborted.is_set():
+    async def _advance(self, compaction: Compaction) -> Copied | CompactionResult:
+        if compaction.aborted.is_set():
             raise CompactionStoppedError
-        self._is_stepping = True
+        compaction.is_stepping = True
         try:
-            return await self.thread.advance(steps)
+            return await self.thread.advance(compaction.steps)
         finally:
-            self._is_stepping = False
+            compaction.is_stepping = False
             if not self.thread.is_stopped:  # a pause must not abort the sweeps
                 self.collector.stopped.clear()
-
-    def _note_irreducible(self, done: CompactionResult, usages: Mapping[int, LogUsage]) -> None:
-        """Exclude a new log that has kept garbage from compactions, until more of it is deleted.
-
-        A compaction copies every entry that the index locates, even if the index has no record of its ledger.
-        Such entries count as garbage, so their log would be compacted without end.
-        """
-        for source in done.deleted_ids:
-            self._irreducible_logs.pop(source, None)
-        if done.log_id is not None and usages.keys() >= set(done.deleted_ids):
-            live_bytes = sum(usages[source].live_bytes for source in done.deleted_ids)
-            if done.copied_bytes > live_bytes:
-                self._irreducible_logs[done.log_id] = live_bytes
 
     def _count(self, done: CompactionResult) -> None:
         counters = self._shared.counters

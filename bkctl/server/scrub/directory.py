@@ -22,12 +22,12 @@ from bkctl.formats.entry_set import EntrySet
 from bkctl.formats.index import ledger_key
 from bkctl.formats.scrub_state import ScrubState
 from bkctl.runtime.backoff import Backoff
-from bkctl.runtime.tasks import cancel
+from bkctl.runtime.tasks import cancel, wait_for
 from bkctl.server.scrub.environment import ScrubEnvironment
 from bkctl.server.scrub.history import CorruptionHistory
 from bkctl.server.scrub.index_markers import IndexMarkers
 from bkctl.server.scrub.repair import EntryRepair
-from bkctl.server.scrub.throttle import ScrubThrottle, wait_for
+from bkctl.server.scrub.throttle import ScrubThrottle
 from bkctl.storage.entry_log import log_ids
 from bkctl.storage.fs import Fs, read_file, write_file
 from bkctl.storage.scrub.index_search import DanglingFilter, IndexPage, RangeFilter, pages_from, pages_of

@@ -2,8 +2,8 @@
 
 import asyncio
 from collections.abc import Callable
-from contextlib import suppress
 
+from bkctl.runtime.tasks import wait_for
 from bkctl.server.statistics import BookieStatistics
 
 _WINDOW_BYTES = 1 << 20  # a journal sync on the same disk may have to wait for one read
@@ -65,10 +65,3 @@ class ScrubThrottle:
             self._changed.clear()
             await wait_for(self._changed, wait_s)
         await self.begin()
-
-
-async def wait_for(event: asyncio.Event, timeout_s: float | None) -> None:
-    """Wait until the event is set or the time has passed. None waits without a limit."""
-    with suppress(TimeoutError):
-        async with asyncio.timeout(timeout_s):
-            await event.wait()

@@ -190,6 +190,30 @@ async def test_a_configured_suspension_stops_only_a_periodic_compaction(tmp_path
         await assert_all_readable(w)
 
 
+async def test_a_forced_request_awaits_the_major_pass_that_a_resume_allows(tmp_path):
+    async with bookie_on_small_disks(tmp_path, minorCompactionThreshold="0.6", **SLOW) as w:
+        collector = w.server.collector
+        await write(w, 40, LIVE, DEAD)
+        await delete(w, DEAD)
+        collector.pause(minor=False)
+        request = asyncio.create_task(collector.run_now(force=True))
+        await eventually_async(lambda: collector.status().compaction is CompactionType.MINOR)
+        collector.resume()
+        await request
+        assert (stored_entries(w), collector.status().counters.major_compactions) == (40, 1)
+
+
+async def test_a_request_reports_that_the_round_before_it_was_stopped(tmp_path):
+    async with bookie_on_small_disks(tmp_path, **SLOW) as w:
+        collector = w.server.collector
+        (await start_compaction(w)).cancel()
+        request = asyncio.create_task(collector.run_next(minor=True))
+        await asyncio.sleep(0.5)
+        collector.pause(minor=False)
+        await request
+        assert collector.status().skipped.endswith("was stopped")
+
+
 async def test_a_paused_compaction_is_not_started_by_pressure_or_by_a_request(tmp_path):
     async with bookie_on_small_disks(tmp_path) as w:
         await write(w, 40, LIVE, DEAD)

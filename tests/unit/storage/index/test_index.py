@@ -15,6 +15,7 @@ from rocksdict import Options, Rdict
 from bkctl.errors import BookieStartError, CorruptDataError
 from bkctl.formats import index as fmt
 from bkctl.formats.entry_log_metadata import EntryLogMetadata, encode, pack_key
+from bkctl.storage.fs import is_disk_full
 from bkctl.storage.index import (
     EntryLogMetadataIndex,
     LedgersIndex,
@@ -504,3 +505,15 @@ def test_entries_are_located_alike_by_range_and_by_key(
         found = locations.locate(*np.array(wanted, np.int64).reshape(-1, 2).T)
         assert found.tolist() == [stored.get(each, NOT_INDEXED) for each in wanted]
     locations.close()
+
+
+@pytest.mark.parametrize("number", [errno.ENOSPC, errno.EDQUOT, errno.EACCES])
+def test_a_failure_to_open_an_index_has_a_full_disk_as_its_cause(tmp_path, monkeypatch, number):
+    def fail(*_):
+        raise RuntimeError(f"IO error: While appending to file: {os.strerror(number)}")
+
+    monkeypatch.setattr("bkctl.storage.rocksdb.engine.Rdict", fail)
+    with pytest.raises(BookieStartError) as raised:
+        EntryLogMetadataIndex.open(tmp_path / "metadata-cache")
+    assert is_disk_full(raised.value) == (number != errno.EACCES)
+    assert not is_disk_full(BookieStartError(str(raised.value)))
