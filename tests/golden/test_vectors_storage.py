@@ -14,7 +14,7 @@ from bkctl.formats import entry_log, entry_log_metadata, index
 from bkctl.formats.entry import Digester
 from bkctl.storage.entry_log import EntryLocation, EntryLogReader, log_ids
 from bkctl.storage.fs import OsFs
-from bkctl.storage.index import open_offline
+from bkctl.storage.index import open_ledgers_offline, open_locations_offline
 from bkctl.storage.journal.files import read_last_marks, replay
 from bkctl.storage.ledger_storage import LedgerStorage, StorageSettings
 from bkctl.types import DigestType
@@ -247,7 +247,7 @@ def test_every_entry_on_a_java_disk_is_found_and_true(bookie: str) -> None:
     expected = expected_ledgers("expected.json")
     reader = EntryLogReader(current, OsFs())
     count = 0
-    with open_offline(current) as (ledgers, locations):
+    with open_ledgers_offline(current) as ledgers, open_locations_offline(current) as locations:
         known = ledgers.load()
         assert set(known) == {i for i, ledger in expected.items() if held_by(ledger, bookie_id)}
         for ledger_id in known:
@@ -284,7 +284,7 @@ def test_scans_of_java_entry_logs_agree_with_the_index_and_the_ledgers_map(booki
         for log_id in ids
         for e in scans[log_id]
     }
-    with open_offline(current) as (_, locations):
+    with open_locations_offline(current) as locations:
         keys = [index.entry_key(*ids) for ids in newest]
         assert locations.get(keys) == list(newest.values())
     sealed = 0
@@ -335,5 +335,5 @@ def test_a_killed_java_bookie_comes_up_with_everything_its_journal_holds(tmp_pat
 
 
 def test_offline_inspection_of_a_foreign_file_is_an_error(tmp_path: Path) -> None:
-    with pytest.raises(CorruptDataError, match="cannot read the index"), open_offline(tmp_path):
+    with pytest.raises(CorruptDataError, match="cannot read the index"), open_ledgers_offline(tmp_path):
         pass

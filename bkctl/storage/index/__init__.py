@@ -415,8 +415,8 @@ OpenIndexes = Callable[[Path, BlockCache], tuple[LedgersIndex, LocationsIndex]]
 
 
 @contextmanager
-def open_offline(index_dir: Path) -> Iterator[tuple[LedgersIndex, LocationsIndex]]:
-    """Open both indexes in the `current` directory `index_dir` read-only, without side effects.
+def open_ledgers_offline(index_dir: Path) -> Iterator[LedgersIndex]:
+    """Open the ledgers index in the `current` directory `index_dir` read-only, without side effects.
 
     This does not disturb a running bookie. The result is a snapshot, with the write-ahead logs replayed in
     memory. RocksDB writes to every directory that it opens, so it is given a directory of symbolic links.
@@ -424,13 +424,6 @@ def open_offline(index_dir: Path) -> Iterator[tuple[LedgersIndex, LocationsIndex
     Raises:
         CorruptDataError: There is no readable database, or a bookie kept replacing its files.
     """
-    with open_ledgers_offline(index_dir) as ledgers, open_locations_offline(index_dir) as locations:
-        yield ledgers, locations
-
-
-@contextmanager
-def open_ledgers_offline(index_dir: Path) -> Iterator[LedgersIndex]:
-    """Open only the ledgers index, as `open_offline` does."""
     path = index_dir / LEDGERS_NAME
     with open_through_links(path, None) as database:
         yield LedgersIndex(path, database)
@@ -438,7 +431,7 @@ def open_ledgers_offline(index_dir: Path) -> Iterator[LedgersIndex]:
 
 @contextmanager
 def open_locations_offline(index_dir: Path, *, isolated: bool = False) -> Iterator[LocationsIndex]:
-    """Open only the locations index, as `open_offline` does."""
+    """Open the locations index, as `open_ledgers_offline` does."""
     path = index_dir / LOCATIONS_NAME
     with open_through_links(path, new_block_cache(8 * _MIB), isolated=isolated) as database:
         yield LocationsIndex(path, database)

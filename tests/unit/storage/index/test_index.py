@@ -21,7 +21,8 @@ from bkctl.storage.index import (
     LedgersIndex,
     LocationsIndex,
     database,
-    open_offline,
+    open_ledgers_offline,
+    open_locations_offline,
 )
 from bkctl.storage.index.database import new_block_cache
 from bkctl.storage.index.keys import NOT_INDEXED
@@ -279,7 +280,10 @@ def test_an_offline_tool_reads_the_indexes_of_a_running_bookie_without_changing_
 
     before = listing()
     for _ in range(2):
-        with open_offline(tmp_path) as (offline_ledgers, offline_locations):
+        with (
+            open_ledgers_offline(tmp_path) as offline_ledgers,
+            open_locations_offline(tmp_path) as offline_locations,
+        ):
             assert offline_ledgers.load() == {3: fmt.LedgerData(True, KEY)}
             assert offline_locations.get([fmt.entry_key(3, 1), fmt.entry_key(3, 2)]) == [1228, None]
             assert offline_locations.last_entry_id(3) == 1
@@ -378,7 +382,7 @@ def test_corruption_in_an_offline_index_names_the_file_and_not_its_link(tmp_path
     locations.close()
     flip_data_bit(tmp_path / "locations")
     with (
-        open_offline(tmp_path) as (_, offline),
+        open_locations_offline(tmp_path) as offline,
         pytest.raises(CorruptDataError, match=f"in {tmp_path}/locations/[0-9]+.sst"),
     ):
         list(offline.records())
