@@ -33,7 +33,7 @@ class Bookie:
     entries_stay = False
     journal_bytes_max = 2 * KIB
 
-    def __init__(self, root: Path, fs: Fs, directory_count: int) -> None:
+    def __init__(self, root: Path, fs: Fs, directory_count: int, piece_bytes_min: int = 1) -> None:
         self.directories = [root / f"ledgers{i}" for i in range(directory_count)]
         self.journal_directory = root / "journal" / "current"
         entries_stay = self.entries_stay and directory_count == 1
@@ -44,7 +44,7 @@ class Bookie:
             64 * KIB,
             entry_log_bytes_max=4 * KIB,
             journal_directory=self.journal_directory if entries_stay else None,
-            piece_bytes_min=1,
+            piece_bytes_min=piece_bytes_min,
         )
         self.storage = LedgerStorage(settings, fs)
         self.storage.open()
@@ -128,8 +128,8 @@ class Bookie:
 
 
 @contextmanager
-def opened(root: Path, fs: Fs, directory_count: int = 1) -> Iterator[Bookie]:
-    bookie = Bookie(root, fs, directory_count)
+def opened(root: Path, fs: Fs, directory_count: int = 1, piece_bytes_min: int = 1) -> Iterator[Bookie]:
+    bookie = Bookie(root, fs, directory_count, piece_bytes_min)
     try:
         yield bookie
     finally:

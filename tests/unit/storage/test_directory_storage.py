@@ -599,13 +599,14 @@ def test_replay_flushes_when_the_cache_is_full(storage: LedgerStorage, directory
     assert directory.load_entries([(1, 0)]) == [huge.body]
 
 
-def test_read_ahead_looks_up_few_entries_if_they_are_large(
-    directory: DirectoryStorage, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("bkctl.storage.read_ahead._AHEAD_BYTES", 300)
-    for entry_id in range(120):
-        add(directory, 1, entry_id, bytes(100))
-    flush(directory)
+def test_read_ahead_looks_up_few_entries_if_they_are_large(tmp_path, monkeypatch, request) -> None:
+    storage = LedgerStorage(StorageSettings([tmp_path], [tmp_path], 256 * KIB, 4096 * KIB), FaultyFs())
+    storage.open()
+    request.addfinalizer(storage.close)
+    (directory,) = storage.directories
+    for entry_id in range(12):
+        add(directory, 1, entry_id, bytes(50 * KIB))
+        flush(directory)
     get, counts = directory._locations.get, []
     monkeypatch.setattr(directory._locations, "get", lambda keys: counts.append(len(keys)) or get(keys))
     for entry_id in range(2):

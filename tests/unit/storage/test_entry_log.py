@@ -332,12 +332,13 @@ def test_records_are_written_in_the_order_of_their_keys(
 def test_the_page_cache_keeps_the_newest_bytes_of_all_logs(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("bkctl.storage.page_cache._KEPT_BYTES", 3000)
     monkeypatch.setattr("bkctl.storage.page_cache.DROPPED_BYTES", 1000)
     fs = WatchedCache()
     writer = EntryLogWriter(tmp_path, fs, log_bytes_max=2500)
     for entry_id in range(5):  # a log has room for two of these
         append(writer, [(1, entry_id, bytes(680))])
         writer.force()
+    assert not fs.dropped
+    writer.page_cache.keep(9, 0, (256 << 20) - 3000)  # a newer log leaves 3,000 bytes of the window
     writer.close()
     assert fs.dropped == [("0.log", 0, 1000), ("0.log", 1000, 1000), ("0.log", 2000, 424), ("1.log", 0, 1000)]

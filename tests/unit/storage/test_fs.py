@@ -219,12 +219,12 @@ def test_a_write_that_fails_is_distinguished_from_a_sync_that_fails(kind: type[O
 def test_an_uncached_read_fills_its_buffer_up_to_the_end_of_the_file(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, direct_io: bool
 ) -> None:
-    def unsupported(_fd: int, wanted: bool) -> None:
+    def unsupported(_fd: int, _command: int, wanted: int) -> None:
         if wanted:
             raise OSError(errno.EINVAL, os.strerror(errno.EINVAL))
 
     if not direct_io:
-        monkeypatch.setattr(fs_module, "_bypass_cache", unsupported)
+        monkeypatch.setattr("fcntl.fcntl", unsupported)
     for size_bytes in (8192, 8192 + 512, 10_001):
         (tmp_path / "log").write_bytes(data := os.urandom(size_bytes))
         assert read_range(OsFs(), tmp_path / "log", 5000, 20_000, new_buffer(20_000)) == data[5000:]

@@ -52,13 +52,14 @@ def test_ledgers_that_share_a_key_keep_their_own_fence_lac_and_limbo_flag() -> N
     ]
 
 
-def test_many_keys_do_not_stay_in_memory_for_ever(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(ledger_descriptor, "_STATES_MAX", 3)
+def test_many_keys_do_not_stay_in_memory_for_ever() -> None:
     ledgers = states()
-    for ledger_id in range(10):
+    for ledger_id in range(1100):
         ledgers.create_ledger(ledger_id, new_key(str(ledger_id).encode()))
-    assert [ledgers.ledgers[i].master_key for i in range(10)] == [new_key(str(i).encode()) for i in range(10)]
-    assert len(ledgers._shared._states) <= 3
+    assert [ledgers.ledgers[i].master_key for i in range(1100)] == [
+        new_key(str(i).encode()) for i in range(1100)
+    ]
+    assert len(ledgers._shared._states) <= 1000
 
 
 @pytest.mark.usefixtures("_frozen")

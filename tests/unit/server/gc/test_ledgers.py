@@ -16,7 +16,6 @@ from bkctl.formats.underreplication import lock_path
 from bkctl.metadata.api import ANY_VERSION
 from bkctl.metadata.drivers.memory import MemoryStore
 from bkctl.runtime import rate_limiter
-from bkctl.server.gc import ledgers
 from bkctl.storage.fs import OsFs
 from bkctl.storage.gc.reserve import RESERVE_NAME
 from bkctl.types import LedgerId, LedgerMetadata, MetadataState
@@ -315,12 +314,9 @@ async def test_a_change_after_the_verification_began_keeps_the_ledger(
             assert await w.read(ledger_id, fencing=True) == "EOK"
 
 
-async def test_a_large_ledger_is_not_verified_under_the_locks_of_others(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(ledgers, "_LOCKED_BYTES_MAX", 100)
+async def test_a_large_ledger_is_not_verified_under_the_locks_of_others(tmp_path: Path) -> None:
     async with world(tmp_path) as w:
-        for length in (40, 40, 1000, 40):
+        for length in (30 << 20, 30 << 20, 1 << 30, 30 << 20):
             await w.written(described("a").with_closed(2, length))  # type: ignore[arg-type]
         garbage = w.server.collector._shared.garbage
         moved = await garbage.find_moved(w.server.storage.ledger_ids(), starts_periods=False)

@@ -7,15 +7,13 @@ from pathlib import Path
 import pytest
 
 from bkctl.formats.entry_log_metadata import EntryLogMetadata
-from bkctl.storage.gc import log_ledgers
 from bkctl.storage.gc.log_ledgers import LogLedgers
 from bkctl.storage.index import EntryLogMetadataIndex
 from tests.support.ledger_directory import Disk
 
 
 @pytest.mark.parametrize("id_max", [300, 1_000_000, 1 << 62])
-def test_no_affected_log_is_missed(id_max: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(log_ledgers, "_UNMERGED_IDS_MIN", 100)
+def test_no_affected_log_is_missed(id_max: int) -> None:
     rng = random.Random(id_max)
     stored = set(rng.sample(range(id_max), 300))
     logs = {
@@ -24,6 +22,9 @@ def test_no_affected_log_is_missed(id_max: int, monkeypatch: pytest.MonkeyPatch)
     summary = LogLedgers()
     for log_id, ledgers in logs.items():
         summary.put(log_id, ledgers)
+        if log_id == 15:  # a large log makes the summary merge the ids so far
+            summary.put(99, range(id_max, id_max + 70_000))
+            summary.forget(99)
     while stored:
         stored -= set(rng.sample(sorted(stored), min(len(stored), rng.choice([1, 20]))))
         for log_id in summary.take_affected(stored.__contains__):

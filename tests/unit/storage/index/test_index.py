@@ -68,28 +68,22 @@ def test_locations_are_found_counted_and_deleted_by_ledger(tmp_path: Path) -> No
     locations.close()
 
 
-def test_a_buffer_with_many_deletions_is_written_early(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("bkctl.storage.index._DELETED_MAX", 500)
+def test_a_buffer_with_many_deletions_is_written_early(tmp_path: Path) -> None:
     locations = open_locations(tmp_path)
 
     def buffered() -> int | None:
         return locations._database._handle.property_int_value("rocksdb.num-entries-active-mem-table")
 
-    locations.put([fmt.entry_key(1000, 1)], [7])
-    locations.delete_ledgers(range(400))
+    locations.put([fmt.entry_key(10_000, 1)], [7])
+    locations.delete_ledgers(range(4900))
     assert buffered()
-    locations.delete_ledgers(range(400, 500))
+    locations.delete_ledgers(range(4900, 5000))
     assert buffered() == 0
-    assert locations.get([fmt.entry_key(1000, 1)]) == [7]
+    assert locations.get([fmt.entry_key(10_000, 1)]) == [7]
     locations.close()
 
 
-def test_the_range_deletions_of_short_lived_ledgers_are_dropped(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("bkctl.storage.index._DELETED_MAX", 100)
+def test_the_range_deletions_of_short_lived_ledgers_are_dropped(tmp_path: Path) -> None:
     locations = open_locations(tmp_path)
     for first in range(0, 800, 100):  # eight files with disjoint ledgers, which trigger a compaction
         ledger_ids = range(first, first + 100)

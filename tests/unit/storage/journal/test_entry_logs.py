@@ -154,14 +154,9 @@ async def test_the_check_reads_each_byte_about_once(
         assert sum(sizes) < 3 * log.stat().st_size
 
 
-async def test_entries_in_short_pieces_of_the_journal_are_copied(
-    tmp_path: Path, fs: OsFs, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_entries_in_short_pieces_of_the_journal_are_copied(tmp_path: Path, fs: OsFs) -> None:
     """Many ledgers in turn, or groups of few bytes."""
-    with opened(tmp_path, fs) as bookie:
-        logs = bookie.storage.directories[0].journal_logs
-        assert logs is not None
-        monkeypatch.setattr(logs, "_piece_bytes_min", 2 * len(entry_of(1, 0)))
+    with opened(tmp_path, fs, piece_bytes_min=2 * len(entry_of(1, 0))) as bookie:
         await fill(bookie, range(3))  # each behind the record of its ledger's key
         (log,) = bookie.currents[0].glob("*.log")
         assert log.stat().st_nlink == 1
@@ -197,12 +192,9 @@ async def test_the_page_cache_keeps_the_newest_entries_that_stay_in_journals(
         assert log.read_bytes()[offset + 4 : offset + size_bytes] == entry_of(1, 0, 300)
 
 
-async def test_the_page_cache_keeps_no_journal_whose_entries_were_copied(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_the_page_cache_keeps_no_journal_whose_entries_were_copied(tmp_path: Path) -> None:
     fs = WatchedCache()
-    with opened(tmp_path, fs) as bookie:
-        monkeypatch.setattr(bookie.storage.directories[0].journal_logs, "_piece_bytes_min", 1 << 20)
+    with opened(tmp_path, fs, piece_bytes_min=1 << 20) as bookie:
         for entry_id in range(3):
             bookie.add(entry_of(1, entry_id))
         await bookie.acknowledged()
