@@ -25,6 +25,7 @@ from pathlib import Path
 from bkctl.config.bookie import BookieSettings
 from bkctl.formats.entry_log import file_name
 from bkctl.formats.pause_reasons import DISK_FULL
+from bkctl.runtime.backoff import Backoff
 from bkctl.runtime.tasks import wait_for
 from bkctl.server.bookie import Bookie
 from bkctl.server.disk_monitor import DirectoryReport
@@ -121,7 +122,7 @@ class GarbageCollector:
         self._added_bytes = 0  # at the last search
         self._has_deletions = False  # in the last search
         self._last_deletion_s = -math.inf
-        self._retry_at_s, self._retry_s = math.inf, _RETRY_S
+        self._retry_at_s, self._retries = math.inf, Backoff(_RETRY_S, self.policy.interval_s)
         self._last_run_s: float | None = None
         self._request = asyncio.Lock()
         self._skipped: str | None = None
@@ -263,8 +264,7 @@ class GarbageCollector:
 
     def _retry_soon(self) -> None:
         if self._retry_at_s == math.inf:
-            self._retry_at_s = now_s() + self._retry_s
-            self._retry_s = min(2 * self._retry_s, self.policy.interval_s)
+            self._retry_at_s = now_s() + self._retries.take()
             self._changed.set()
 
     def _count_run(self) -> None:
@@ -280,7 +280,7 @@ class GarbageCollector:
         self._added_bytes = shared.load.added_bytes
         delete = partial(shared.ledgers.delete_missing, ends_grace=scope is Scope.ALL)
         if not shared.attempts.errors:
-            self._retry_s = _RETRY_S
+            self._retries.reset()
         self._retry_at_s = math.inf
         self._has_deletions = await self._attempt_deletion(delete) or bool(self._removals.deleted)
         self._deleted.end(now_s())

@@ -6,7 +6,6 @@ Every method may block, and several threads may share one object. A bookie opens
 Source: upstream EntryLocationIndex, LedgerMetadataIndex.
 """
 
-import logging
 import shutil
 from collections import deque
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
@@ -40,8 +39,6 @@ from bkctl.storage.index.sequence import check_synced
 
 if TYPE_CHECKING:
     from bkctl.storage.rocksdb.engine import Engine, Operation
-
-log = logging.getLogger(__name__)
 
 _MIB = 1 << 20
 _LEDGERS_PER_WRITE = 256  # each range deletion delays lookups by about 5 us

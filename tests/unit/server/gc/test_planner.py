@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from bkctl.config.bookie import load_bookie_settings
 from bkctl.server.disk_monitor import DirectoryReport, DirectoryRole, DirectoryState
 from bkctl.server.gc import planner
-from bkctl.server.gc.planner import MAJOR, MINOR, Goal
+from bkctl.server.gc.planner import MAJOR, MINOR, Goal, Request
 from bkctl.server.gc.policy import GcPolicy, fixed_keys
 from bkctl.server.gc.pressure import disks_by_path
 from bkctl.storage.gc import ranking
@@ -123,7 +123,7 @@ def test_without_clients_only_a_fixed_rate_slows_a_compaction_down(settings, pau
         ({}, 0.5, {"since_s": {MINOR: 3600, MAJOR: 86400}}, Goal(MAJOR, 0.8, is_scheduled=True)),
         ({}, 0.99, {}, Goal(MAJOR, 0.95, is_scheduled=False)),
         ({}, 0.99, {"paused": [MAJOR]}, Goal(MINOR, 0.2, is_scheduled=False)),
-        ({}, 0.99, {"paused": [MINOR, MAJOR], "requested": [MINOR, MAJOR]}, None),
+        ({}, 0.99, {"paused": [MINOR, MAJOR], "request": Request([MINOR, MAJOR])}, None),
         ({}, 0.85, {"awaits_moved_replicas": True}, None),
         ({}, 0.99, {"awaits_moved_replicas": True}, Goal(MAJOR, 0.95, is_scheduled=False)),
         ({"isForceGCAllowWhenNoSpace": "false"}, 0.92, {}, Goal(MINOR, 0.2, is_scheduled=False)),
@@ -131,7 +131,7 @@ def test_without_clients_only_a_fixed_rate_slows_a_compaction_down(settings, pau
         (
             {"isForceGCAllowWhenNoSpace": "false"},
             0.99,
-            {"requested": [MAJOR]},
+            {"request": Request([MAJOR])},
             Goal(MAJOR, 0.95, is_scheduled=True),
         ),
         (
@@ -140,11 +140,11 @@ def test_without_clients_only_a_fixed_rate_slows_a_compaction_down(settings, pau
             {},
             Goal(MAJOR, 0.95, is_scheduled=False),
         ),
-        ({"majorCompactionInterval": "0"}, 0.5, {"requested": [MAJOR]}, None),
+        ({"majorCompactionInterval": "0"}, 0.5, {"request": Request([MAJOR])}, None),
         (
             {"majorCompactionInterval": "0", "forceAllowCompaction": "true"},
             0.5,
-            {"requested": [MAJOR]},
+            {"request": Request([MAJOR])},
             Goal(MAJOR, 0.8, is_scheduled=True),
         ),
     ],
