@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any
 
 from benchmarks.measurements.single_reads import bench
-from tests.support.bookie_process import bookies
+from tests.support.cluster import Cluster
 
 # The settings of `make bench`, which differ from those of the tests' bookies.
 _DEFAULTS = ("journalPreAllocSizeMB=16", "dbStorage_writeCacheMaxSizeMb=24", "journalMaxBackups=0")
@@ -30,7 +30,7 @@ _OUTSTANDING = (100, 1000)
 def measure(place: str | None, settings: tuple[str, ...], outstanding: int, seconds: float) -> dict[str, Any]:
     with tempfile.TemporaryDirectory(prefix="bkctl-add-waits-", dir=place) as home:
         uri = f"sqlite://{home}/metadata.db"
-        with bookies(uri, Path(home), 3, (*_DEFAULTS, *settings)):
+        with Cluster(Path(home), 3, (*_DEFAULTS, *settings), uri=uri):
             load = f"write --ledgers 100 --outstanding {outstanding} --warmup 1s --seconds {seconds}"
             row = bench(uri, *load.split())
     os.sync()  # so that this variant's writeback does not slow the next one

@@ -37,7 +37,7 @@ from bkctl.storage.write_cache import WriteCache
 from bkctl.types import DigestType
 from bkctl.wire.add_run import take_add_run
 from bkctl.wire.client_connection import ClientConnectionV2
-from tests.support.bookie_process import bookies
+from tests.support.cluster import Cluster
 from tests.support.packing import pack_entries
 
 KIB = 1024
@@ -67,7 +67,7 @@ def main() -> None:
 def threads_under_load(home: Path) -> list[tuple[str, float, float]]:
     uri = f"sqlite://{home}/metadata.db"
     home.mkdir()
-    with bookies(uri, home, 3) as running:
+    with Cluster(home, 3, uri=uri) as running:
         assert running[0].process is not None
         bench("write", uri, "--seconds", "4")
         before = _thread_times(running[0].process.pid)

@@ -27,7 +27,8 @@ from bkctl.client.bookkeeper import BookKeeper
 from bkctl.client.writer import LedgerWriter
 from bkctl.runtime.histogram import Histogram
 from bkctl.types import EntryId, LedgerId
-from tests.support.bookie_process import BookieProcess, bkctl, bookies
+from tests.support.bookie_process import BookieProcess, bkctl
+from tests.support.cluster import Cluster
 
 SETTINGS = [
     "logSizeLimit=16777216",
@@ -319,7 +320,7 @@ def main() -> None:
         directory: Path = options.directory or Path(temporary) / "churn"
         directory.mkdir()
         uri = f"sqlite://{directory}/metadata.db"
-        with bookies(uri, directory, 1, SETTINGS) as (bookie,):
+        with Cluster(directory, 1, SETTINGS, uri=uri) as (bookie,):
             asyncio.run(measure(uri, bookie, options, directory / "churn.jsonl"))
             verify(bookie)
 

@@ -40,7 +40,8 @@ from bkctl.metadata.api import CreateOp
 from bkctl.streams import LogNamespace, WriterOptions
 from bkctl.types import DigestType
 from tests.interop.apache import JavaDriver, resolve_streams
-from tests.support.bookie_process import bkctl, bookies
+from tests.support.bookie_process import bkctl
+from tests.support.cluster import Cluster
 from tests.support.zookeeper_server import ZooKeeperServer
 
 _AT_ONCE = 100
@@ -57,7 +58,7 @@ def cluster(home: Path) -> Iterator[tuple[str, str]]:
     server.start()
     uri = f"zk+hierarchical://{server.hosts}/ledgers"
     try:
-        with bookies(uri, home, 3):
+        with Cluster(home, 3, uri=uri):
             assert bkctl("log", "bind", "/logs", "-u", uri).returncode == 0
             yield uri, f"distributedlog://{server.hosts}/logs"
     finally:

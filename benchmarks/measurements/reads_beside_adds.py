@@ -24,7 +24,7 @@ import psutil
 
 from benchmarks.measurements.budget import bench
 from bkctl.config.bookie import BookieSettings
-from tests.support.bookie_process import bookies
+from tests.support.cluster import Cluster
 
 ENTRIES = 200_000
 ANSWER_BYTES = 1_080  # the response for an entry of 1 KiB, with its headers
@@ -65,7 +65,10 @@ def reads_per_s(received: Callable[[], float], seconds: int) -> float:
 def measure(home: Path, rate: int, seconds: int, rounds: int, share: float) -> Iterator[list[str]]:
     uri = f"sqlite://{home}/metadata.db"
     found: defaultdict[str, list[tuple[float, float, float]]] = defaultdict(list)
-    with bookies(uri, home, 3, [*DEFAULTS, f"bkctl.readShareMin={share}"]), ThreadPoolExecutor() as beside:
+    with (
+        Cluster(home, 3, [*DEFAULTS, f"bkctl.readShareMin={share}"], uri=uri),
+        ThreadPoolExecutor() as beside,
+    ):
         kept = bench("write", uri, "-n", str(ENTRIES), "--keep")["ledger_id"]
         for _ in range(rounds):
             for kind, options in READS.items():

@@ -18,7 +18,8 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-from tests.support.bookie_process import bkctl, bookies
+from tests.support.bookie_process import bkctl
+from tests.support.cluster import Cluster
 
 _SPIN = "import os\nos.sched_setscheduler(0, os.SCHED_IDLE, os.sched_param(0))\nwhile True: pass"
 
@@ -49,7 +50,7 @@ def main() -> None:
     rounds = parser.parse_args().rounds
     with tempfile.TemporaryDirectory(prefix="bkctl-single-reads-") as home:
         uri = f"sqlite://{home}/metadata.db"
-        with bookies(uri, Path(home), 3):
+        with Cluster(Path(home), 3, uri=uri):
             (ledger_id,) = bench(uri, "write", "-n", "200000", "-E", "3", "-w", "3", "--keep")["ledger_ids"]
             reads = ("read", str(ledger_id), "--random", "--outstanding", "1", "-n", "6000")
             asleep, kept_awake = list[float](), list[float]()

@@ -11,7 +11,6 @@ from pathlib import Path
 from typing import Any
 
 from bkctl.metadata.store import MetadataStore
-from tests.availability.proxies import Proxies
 from tests.availability.results import APACHE, BKCTL
 from tests.interop.apache import (
     SESSION_MS,
@@ -26,6 +25,7 @@ from tests.interop.apache import (
 )
 from tests.support.bookie_process import READY_S_MAX, BookieProcess, bkctl
 from tests.support.forking.process import COMMAND
+from tests.support.link import Link
 from tests.support.ports import free_port
 from tests.support.zookeeper_ensemble import ZooKeeperEnsemble
 from tests.support.zookeeper_server import ZooKeeperServer
@@ -101,8 +101,8 @@ class Clusters:
 
     sides: list[Side]
     zookeepers: list[ZooKeeperServer]
-    store_proxies: Proxies  # between the bookies and ZooKeeper
-    bookie_proxies: Proxies  # between the clients of a proxied workload and the bookies
+    store_link: Link  # between the bookies and ZooKeeper
+    bookie_link: Link  # between the clients of a proxied workload and the bookies
 
     @property
     def bookies(self) -> list[Bookie]:
@@ -144,16 +144,18 @@ def running_clusters(
     )
     with contextlib.ExitStack() as stack:
         zookeepers = stack.enter_context(_running_zookeepers(apache, home, replicated))
-        store_proxies = stack.enter_context(contextlib.closing(Proxies()))
-        bookie_proxies = stack.enter_context(contextlib.closing(Proxies()))
+        store_link = stack.enter_context(Link())
+        bookie_link = stack.enter_context(Link())
         hosts = [server.hosts for server in zookeepers]
-        bookies_hosts = [store_proxies.add(server.port) for server in zookeepers] if replicated else hosts
+        bookies_hosts = (
+            [store_link.relay(server.port).address for server in zookeepers] if replicated else hosts
+        )
         if APACHE in names:
             apache = _with_class_archive(apache, _new_cluster(hosts, "archive"), home / "archive")
 
         def new_bookie(name: str, number: int, port: int) -> Bookie:
             # The id is the proxy's address, to which a client connects if its address resolver is disabled.
-            place = _uri(bookies_hosts, name), home / f"{name}-{number}", bookie_proxies.add(port)
+            place = _uri(bookies_hosts, name), home / f"{name}-{number}", bookie_link.relay(port).address
             if name == APACHE:
                 return JavaBookie(apache, *place, {"bookiePort": port})
             bookie = BookieProcess(*place, [f"zkTimeout={SESSION_MS}"], port=port)
@@ -167,7 +169,7 @@ def running_clusters(
             driver = JavaDriver(clients, home / f"{name}-clients.log", main="AvailabilityDriver")
             stack.callback(driver.close)
             sides.append(Side(name, _new_cluster(hosts, name), bookies, driver))
-        clusters = Clusters(sides, zookeepers, store_proxies, bookie_proxies)
+        clusters = Clusters(sides, zookeepers, store_link, bookie_link)
         stack.callback(_kill, clusters.bookies)
         clusters.start_bookies()
         yield clusters

@@ -78,8 +78,8 @@ def _pause_bookie(clusters: Clusters) -> Completion:
 
 
 def _fail_proxy(clusters: Clusters) -> Completion:
-    clusters.bookie_proxies.silence()
-    return _after(_SILENCE_S, clusters.bookie_proxies.reset)
+    clusters.bookie_link.silence()
+    return _after(_SILENCE_S, clusters.bookie_link.reconnect)
 
 
 def _pause_zookeeper(seconds: float, clusters: Clusters) -> Completion:
@@ -104,9 +104,9 @@ def _kill_leader(clusters: Clusters) -> Completion:
 def _expire_sessions(clusters: Clusters) -> Completion:
     def reconnect() -> None:
         clusters.wait_registered(0)
-        clusters.store_proxies.reset()
+        clusters.store_link.reconnect()
 
-    clusters.store_proxies.silence()
+    clusters.store_link.silence()
     return _after(SESSION_MS / 1000, reconnect)
 
 

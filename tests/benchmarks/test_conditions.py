@@ -14,7 +14,8 @@ from benchmarks.peers.checks import checked, pieces
 from benchmarks.peers.conditions import calibration, conditions
 from benchmarks.peers.cpu_speed import ProcessorWatch
 from benchmarks.peers.curves import CURVES, picture
-from tests.support.bookie_process import bkctl, bookies
+from tests.support.bookie_process import bkctl
+from tests.support.cluster import Cluster
 
 MACHINE = {
     "cpus": 2,
@@ -94,7 +95,7 @@ def test_sampled_ranges_include_both_ends_and_respect_the_limit(count: int, limi
 @pytest.mark.system
 def test_a_result_that_claims_more_than_is_stored_is_refused(tmp_path: Path) -> None:
     uri = f"sqlite://{tmp_path}/metadata.db"
-    with bookies(uri, tmp_path, 3):
+    with Cluster(tmp_path, 3, uri=uri):
         made = bkctl("-u", uri, "-o", "json", "bench", "write", "-n", "500", "--ledgers", "3", "--keep")
         [row] = json.loads(made.stdout)["items"]
         ids = row["ledger_ids"]

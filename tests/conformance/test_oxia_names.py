@@ -7,9 +7,9 @@ from bkctl.errors import MetadataAccessError, MetadataUnreachableError
 from bkctl.metadata.drivers.oxia_connection import OxiaConnection
 from bkctl.security.oxia_access import oxia_access
 from tests.support.certificates import authority
+from tests.support.link import silent_relay
 from tests.support.oxia_server import OxiaServer
 from tests.support.polling import eventually_async
-from tests.support.silent_relay import silent_relay
 
 pytestmark = [pytest.mark.system, pytest.mark.fault("F73")]
 

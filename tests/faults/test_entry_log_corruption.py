@@ -16,13 +16,11 @@ from bkctl.metadata.drivers.memory import MemoryStore, MemoryTree
 from bkctl.metadata.store import MetadataStore
 from bkctl.offline.check.entry_log import verify
 from bkctl.offline.digests import KnownDigests
-from bkctl.server.environment import Environment
-from bkctl.server.lifecycle import BookieServer, start_bookie
-from bkctl.storage.fs import OsFs
+from bkctl.server.lifecycle import BookieServer
 from bkctl.types import EntryId, LedgerId
 from tests.sim.disk import Disk
 from tests.sim.storage_node import StorageNode
-from tests.support.embedded_bookie import metadata_store, settings_for
+from tests.support.embedded_bookie import running_bookie
 
 LOG = Path("/ledgers-0/current/0.log")
 
@@ -86,30 +84,14 @@ def test_a_corrupt_header_loses_no_entry(node: StorageNode) -> None:
     data[: fmt.HEADER_BYTES] = saved
 
 
-class Cluster:
-    """Three bookies and a client in this event loop, with a ledger of ten entries on all of them."""
+class Replicas:
+    """A ledger of ten entries on each of three bookies in this event loop."""
 
     ENTRIES = 10
 
-    def __init__(self, directory: Path) -> None:
-        self._directory = directory
-        self._tree = MemoryStore()
-        self._exits = AsyncExitStack()
-        self.servers: list[BookieServer] = []
-        self.client: BookKeeper
+    def __init__(self, directory: Path, servers: list[BookieServer], client: BookKeeper) -> None:
+        self._directory, self.servers, self.client = directory, servers, client
         self.ledger_id: LedgerId
-
-    async def start(self) -> None:
-        for number in range(3):
-            store = await metadata_store(self._tree)
-            self._exits.push_async_callback(store.close)
-            settings = settings_for(self._directory / str(number), bookieId=f"bookie-{number}")
-            server = await start_bookie(settings, store, Environment(OsFs()))
-            self._exits.push_async_callback(server.stop)
-            self.servers.append(server)
-        store = await MetadataStore.open("memory://", tree=MemoryTree(self._tree))
-        self.client = BookKeeper(store, BookiePool(store.registration.locate), ClientSettings())
-        self._exits.push_async_callback(self.client.close)
 
     async def write(self, *, close: bool) -> None:
         """Write the entries, and flush them to the entry logs of all three bookies."""
@@ -153,62 +135,63 @@ class Cluster:
         reader = await self.client.open_ledger(self.ledger_id)
         return [entry.payload for entry in await reader.read(EntryId(0), EntryId(self.ENTRIES - 1))]
 
-    async def close(self) -> None:
-        await self._exits.aclose()
-
 
 @asynccontextmanager
-async def cluster(directory: Path, *, close: bool) -> AsyncIterator[Cluster]:
-    made = Cluster(directory)
-    try:
-        await made.start()
-        await made.write(close=close)
-        yield made
-    finally:
-        await made.close()
+async def replicas(directory: Path, *, close: bool) -> AsyncIterator[Replicas]:
+    tree = MemoryStore()
+    async with AsyncExitStack() as exits:
+        bookies = (
+            running_bookie(directory / str(n), metadata=tree, bookieId=f"bookie-{n}") for n in range(3)
+        )
+        servers = [await exits.enter_async_context(bookie) for bookie in bookies]
+        store = await MetadataStore.open("memory://", tree=MemoryTree(tree))
+        async with BookKeeper(store, BookiePool(store.registration.locate), ClientSettings()) as client:
+            made = Replicas(directory, servers, client)
+            await made.write(close=close)
+            yield made
 
 
-PAYLOADS = [Cluster.payload(number) for number in range(Cluster.ENTRIES)]
+PAYLOADS = [Replicas.payload(number) for number in range(Replicas.ENTRIES)]
 
 
 @pytest.mark.fault("F18", "F20")
 async def test_an_entry_is_read_from_its_last_good_replica(tmp_path: Path) -> None:
-    async with cluster(tmp_path, close=True) as running:
+    async with replicas(tmp_path, close=True) as running:
         for number in range(2):
-            running.damage(number, range(1, Cluster.ENTRIES))  # one intact entry reveals the digest type
-            assert len(running.check(number)) == Cluster.ENTRIES - 1
+            running.damage(number, range(1, Replicas.ENTRIES))  # one intact entry reveals the digest type
+            assert len(running.check(number)) == Replicas.ENTRIES - 1
             assert await running.read() == PAYLOADS
-        running.damage_ids(0, range(Cluster.ENTRIES))
+        running.damage_ids(0, range(Replicas.ENTRIES))
         assert await running.read() == PAYLOADS
 
 
 @pytest.mark.fault("F20")
 async def test_an_entry_without_a_good_replica_is_an_error_and_hides_no_other(tmp_path: Path) -> None:
-    async with cluster(tmp_path, close=True) as running:
+    async with replicas(tmp_path, close=True) as running:
         for number in range(3):
             running.damage(number, range(4, 5))
         with pytest.raises(BkctlError):
             await running.read()
         reader = await running.client.open_ledger(running.ledger_id)
-        for number in (3, 5, Cluster.ENTRIES - 1):
+        for number in (3, 5, Replicas.ENTRIES - 1):
             (found,) = await reader.read(EntryId(number), EntryId(number))
             assert found.payload == PAYLOADS[number]
 
 
 @pytest.mark.fault("F20")
-@pytest.mark.parametrize("damage", [Cluster.damage, Cluster.damage_ids], ids=["payloads", "ids"])
+@pytest.mark.parametrize("damage", [Replicas.damage, Replicas.damage_ids], ids=["payloads", "ids"])
 async def test_a_recovery_continues_with_one_good_replica_and_never_cuts_off_corrupt_ones(
-    tmp_path: Path, damage: Callable[[Cluster, int, range], None]
+    tmp_path: Path, damage: Callable[[Replicas, int, range], None]
 ) -> None:
     """With two corrupt replicas, recovery closes at the last entry. With three, it fails without closing."""
-    tail = range(Cluster.ENTRIES - 3, Cluster.ENTRIES)
-    async with cluster(tmp_path / "one good", close=False) as running:
+    tail = range(Replicas.ENTRIES - 3, Replicas.ENTRIES)
+    async with replicas(tmp_path / "one good", close=False) as running:
         for number in range(2):
             damage(running, number, tail)
         report = await running.client.recover_ledger(running.ledger_id)
-        assert report.metadata.value.last_entry_id == Cluster.ENTRIES - 1
+        assert report.metadata.value.last_entry_id == Replicas.ENTRIES - 1
         assert await running.read() == PAYLOADS
-    async with cluster(tmp_path / "none good", close=False) as running:
+    async with replicas(tmp_path / "none good", close=False) as running:
         for number in range(3):
             damage(running, number, tail)
         with pytest.raises(BkctlError):

@@ -8,7 +8,7 @@ import asyncio
 import signal
 import subprocess
 import sys
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 
@@ -20,8 +20,10 @@ from bkctl.formats.entry_batch import CONSECUTIVE, IdPattern
 from bkctl.operations import BookKeeperAdmin
 from bkctl.operations.bookies.probe import require_disk_progress
 from bkctl.types import Address
-from tests.support.http_client import http_request
-from tests.support.hung_disk import NAME, Disks, bookie_on, build_library
+from tests.support.bookie_process import numbered
+from tests.support.cluster import Cluster
+from tests.support.disks import Disks
+from tests.support.http_client import HTTP, http_request
 from tests.support.polling import TIMEOUT_S, eventually_async
 from tests.support.ports import free_port
 
@@ -31,6 +33,14 @@ pytestmark = [
     pytest.mark.skipif(sys.platform != "linux", reason="needs LD_PRELOAD and /proc"),
 ]
 
+NAME = "bookie-1"
+SETTINGS = (
+    "bkctl.directoryTimeoutSeconds=4",
+    "diskCheckInterval=500",
+    "flushInterval=3600000",
+    "dbStorage_writeCacheMaxSizeMb=8",
+    *map("=".join, HTTP.items()),
+)
 KINDS = ["journal", "ledgers", "index"]
 HUNG, HEALTHY, HUNG_GARBAGE, HEALTHY_GARBAGE = 2, 3, 4, 5
 ENTRIES = 20
@@ -48,25 +58,21 @@ WORK = {
 }
 
 
-@pytest.fixture(scope="module")
-def library(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    return build_library(tmp_path_factory.mktemp("library"))
-
-
 @pytest.fixture
-def disks(library: Path, tmp_path: Path) -> Disks:
-    return Disks(library, tmp_path)
+def cluster(tmp_path: Path) -> Iterator[Cluster]:
+    with Cluster(tmp_path / "disks", settings=SETTINGS, uri=f"sqlite://{tmp_path}/metadata.db") as empty:
+        yield empty
 
 
 def payload(entry_id: int) -> bytes:
     return b"%05d" % entry_id * 1000  # too large for a read on the event loop
 
 
-class Site:
-    """A bookie, its client, and the number of acknowledged entries of each ledger."""
+class Workload:
+    """The requests of a bookie's client, and the number of acknowledged entries of each ledger."""
 
-    def __init__(self, disks, uri, bookie, http) -> None:
-        self.disks, self.uri, self.bookie, self.http = disks, uri, bookie, http
+    def __init__(self, cluster: Cluster, http: Address) -> None:
+        self.disks, self.uri, self.bookie, self.http = cluster.disks, cluster.uri, cluster[NAME], http
         self.writers, self.acknowledged = {}, {}
 
     async def connect(self) -> None:
@@ -159,30 +165,40 @@ class Site:
 
 
 @asynccontextmanager
-async def loaded_site(disks: Disks, *settings: str, count: int = 2) -> AsyncIterator[Site]:
-    """Yield a bookie with flushed and unflushed entries. Afterwards, thaw its disks and verify them all."""
+async def loaded_bookie(cluster: Cluster, *settings: str, count: int = 2) -> AsyncIterator[Workload]:
+    """Yield a bookie with flushed and unflushed entries. Afterwards, thaw its disks and verify them all.
+
+    Its directories `journal`, `ledgers` and `index` hold the ledgers with even ids, and `journal-2`,
+    `ledgers-2` and `index-2` hold the others. With a `count` of 1, it has only the first three.
+    """
     http = Address("127.0.0.1", free_port())
-    with bookie_on(disks, f"httpServerPort={http.port}", *settings, count=count) as (uri, bookie):
-        site = Site(disks, uri, bookie, http)
-        await site.connect()
-        try:
-            async with asyncio.timeout(3 * TIMEOUT_S):
-                await asyncio.gather(*map(site.write, (HUNG, HEALTHY)))
-                await asyncio.gather(*(site.write(each, 100) for each in (HUNG_GARBAGE, HEALTHY_GARBAGE)))
-                await site.admin.flush_bookie(NAME)
-                await asyncio.gather(*map(site.write, (HUNG, HEALTHY)))
-                yield site
-                disks.thaw()
-                if bookie.process is None:
-                    bookie.start(wait=False)
-                    await site.reconnect()
-                await site.bring_online()
-                for ledger_id in site.acknowledged:
-                    await site.verify(ledger_id)
-        finally:
+    disks = cluster.disks
+    indexes = "indexDirectories=" + ",".join(map(str, numbered(disks.root, "index", count)))
+    settings = (indexes, f"httpServerPort={http.port}", *settings)
+    bookie = cluster.add(
+        NAME, settings, directory=disks.root, journals=count, ledgers=count, prefix=disks.prefix
+    )
+    bookie.start()
+    load = Workload(cluster, http)
+    await load.connect()
+    try:
+        async with asyncio.timeout(3 * TIMEOUT_S):
+            await asyncio.gather(*map(load.write, (HUNG, HEALTHY)))
+            await asyncio.gather(*(load.write(each, 100) for each in (HUNG_GARBAGE, HEALTHY_GARBAGE)))
+            await load.admin.flush_bookie(NAME)
+            await asyncio.gather(*map(load.write, (HUNG, HEALTHY)))
+            yield load
             disks.thaw()
-            await site.client.close()
-        assert bookie.stop() == 0
+            if bookie.process is None:
+                bookie.start(wait=False)
+                await load.reconnect()
+            await load.bring_online()
+            for ledger_id in load.acknowledged:
+                await load.verify(ledger_id)
+    finally:
+        disks.thaw()
+        await load.client.close()
+    assert bookie.stop() == 0
     assert "Traceback" not in bookie.log.read_text()
     assert "never retrieved" not in bookie.log.read_text()
     assert disks.violations == []
@@ -190,125 +206,126 @@ async def loaded_site(disks: Disks, *settings: str, count: int = 2) -> AsyncIter
 
 @pytest.mark.parametrize("work", WORK)
 @pytest.mark.parametrize("kind", KINDS)
-async def test_a_hung_directory_affects_only_its_own_ledgers(disks: Disks, kind: str, work: str) -> None:
-    async with loaded_site(disks) as site:
-        session = await site.session()
-        disks.hang(kind, WORK[work])
-        working = asyncio.create_task(site.work(work))
-        await site.wait_until_blocked()
-        await site.write(HEALTHY)
-        await site.verify(HEALTHY)
-        await site.get(ROUTES)
-        assert all(await site.channel.bookie_info())
+async def test_a_hung_directory_affects_only_its_own_ledgers(cluster: Cluster, kind: str, work: str) -> None:
+    async with loaded_bookie(cluster) as load:
+        session = await load.session()
+        cluster.disks.hang(kind, WORK[work])
+        working = asyncio.create_task(load.work(work))
+        await load.wait_until_blocked()
+        await load.write(HEALTHY)
+        await load.verify(HEALTHY)
+        await load.get(ROUTES)
+        assert all(await load.channel.bookie_info())
         if kind == "journal":
-            disks.thaw()
+            cluster.disks.thaw()
             await working
-            assert await site.has_states("online", "online")
+            assert await load.has_states("online", "online")
         else:
-            await site.check_nothing_waits()
+            await load.check_nothing_waits()
             with suppress(BkctlError):
                 await working
-        assert await eventually_async(site.session) == session
+        assert await eventually_async(load.session) == session
 
 
 @pytest.mark.parametrize("kind", KINDS)
-async def test_a_start_needs_its_journals_but_not_every_ledger_directory(disks: Disks, kind: str) -> None:
-    async with loaded_site(disks) as site:
-        site.bookie.kill()
-        disks.hang(kind)
-        site.bookie.start(wait=False)
-        await site.wait_until_blocked()
+async def test_a_start_needs_its_journals_but_not_every_ledger_directory(cluster: Cluster, kind: str) -> None:
+    async with loaded_bookie(cluster) as load:
+        load.bookie.kill()
+        cluster.disks.hang(kind)
+        load.bookie.start(wait=False)
+        await load.wait_until_blocked()
         if kind == "journal":
-            assert site.bookie.stop() == 128 + signal.SIGINT
+            assert load.bookie.stop() == 128 + signal.SIGINT
         else:
-            await site.reconnect()
-            await site.check_nothing_waits()
-            assert site.bookie.stop() == 0
+            await load.reconnect()
+            await load.check_nothing_waits()
+            assert load.bookie.stop() == 0
 
 
 @pytest.mark.parametrize("kind", KINDS)
-async def test_a_stop_has_a_time_limit(disks: Disks, kind: str) -> None:
-    async with loaded_site(disks) as site:
-        disks.hang(kind)
-        assert await asyncio.to_thread(site.bookie.stop) == 0
-        assert disks.shared.blocked_calls
-        assert "INFO stopped" in site.bookie.log.read_text()
-        assert await site.session() is None
+async def test_a_stop_has_a_time_limit(cluster: Cluster, kind: str) -> None:
+    async with loaded_bookie(cluster) as load:
+        cluster.disks.hang(kind)
+        assert await asyncio.to_thread(load.bookie.stop) == 0
+        assert cluster.disks.shared.blocked_calls
+        assert "INFO stopped" in load.bookie.log.read_text()
+        assert await load.session() is None
 
 
-async def test_other_directories_serve_and_flush_before_the_timeout(disks: Disks) -> None:
-    async with loaded_site(disks, "bkctl.directoryTimeoutSeconds=3600") as site:
+async def test_other_directories_serve_and_flush_before_the_timeout(cluster: Cluster) -> None:
+    async with loaded_bookie(cluster, "bkctl.directoryTimeoutSeconds=3600") as load:
         # Overdue reads fail at the connection's memory limit, which is lower before its first response.
-        assert await site.channel.batch_read(HEALTHY_GARBAGE, 95, 5, 1 << 20)
-        disks.hang("ledgers")
-        reads = asyncio.gather(site.work("single_reads"), site.work("batch_reads"))
-        await site.wait_until_blocked()
+        assert await load.channel.batch_read(HEALTHY_GARBAGE, 95, 5, 1 << 20)
+        cluster.disks.hang("ledgers")
+        reads = asyncio.gather(load.work("single_reads"), load.work("batch_reads"))
+        await load.wait_until_blocked()
         for _ in range(12):  # more than both write caches hold
-            await site.write(7, 100)
-        await site.verify(HEALTHY)
-        assert await site.channel.batch_read(HEALTHY_GARBAGE, 0, 5, 1 << 20)
+            await load.write(7, 100)
+        await load.verify(HEALTHY)
+        assert await load.channel.batch_read(HEALTHY_GARBAGE, 0, 5, 1 << 20)
         assert not reads.done()
-        disks.thaw()
+        cluster.disks.thaw()
         await reads
 
 
 @pytest.mark.parametrize("kind", ["ledgers", "index"])
 async def test_a_client_uses_the_other_directory_while_its_adds_fill_a_hung_one(
-    disks: Disks, kind: str
+    cluster: Cluster, kind: str
 ) -> None:
-    async with loaded_site(disks, "bkctl.directoryTimeoutSeconds=3600") as site:
-        disks.hang(kind, "/ledgers/current/0.log" if kind == "ledgers" else "")
+    async with loaded_bookie(cluster, "bkctl.directoryTimeoutSeconds=3600") as load:
+        cluster.disks.hang(kind, "/ledgers/current/0.log" if kind == "ledgers" else "")
         with pytest.raises(BkctlError):
-            await site.fill(6)
-        await site.verify(HEALTHY)
-        await site.write(7)
-        assert await site.has_states("online", "online")
+            await load.fill(6)
+        await load.verify(HEALTHY)
+        await load.write(7)
+        assert await load.has_states("online", "online")
 
 
 @pytest.mark.parametrize("kind", ["ledgers", "index"])
-async def test_a_bookie_with_one_directory_is_read_only_while_that_hangs(disks: Disks, kind: str) -> None:
-    async with loaded_site(disks, count=1) as site:
-        disks.hang(kind)
+async def test_a_bookie_with_one_directory_is_read_only_while_that_hangs(cluster: Cluster, kind: str) -> None:
+    async with loaded_bookie(cluster, count=1) as load:
+        cluster.disks.hang(kind)
         with pytest.raises(BkctlError):
-            await site.fill(6)
-        registration = site.client.metadata.registration
+            await load.fill(6)
+        registration = load.client.metadata.registration
 
         async def is_writable(expected: bool) -> bool:
             return (NAME in await registration.writable()) is expected
 
         await eventually_async(lambda: is_writable(False))
-        assert "DIRECTORY_STUCK" in [each.code for each in (await site.admin.health()).problems]
+        assert "DIRECTORY_STUCK" in [each.code for each in (await load.admin.health()).problems]
         with pytest.raises(RequestTimeoutError, match="ledger directories does not respond"):
-            await require_disk_progress(site.client.metadata, site.channel)
-        disks.thaw()
+            await require_disk_progress(load.client.metadata, load.channel)
+        cluster.disks.thaw()
         await eventually_async(lambda: is_writable(True))
-        await require_disk_progress(site.client.metadata, site.channel)
-        await site.write(HEALTHY)
+        await require_disk_progress(load.client.metadata, load.channel)
+        await load.write(HEALTHY)
 
 
-async def test_a_read_that_hangs_in_an_open_log_fails_with_its_directory(disks: Disks) -> None:
+async def test_a_read_that_hangs_in_an_open_log_fails_with_its_directory(cluster: Cluster) -> None:
     """With the C extension, such a read runs without the GIL."""
-    async with loaded_site(disks) as site:
-        assert await site.channel.batch_read(HUNG_GARBAGE, 0, 5, 1 << 20)
-        disks.hang("ledgers", "/ledgers/current/0.log")
-        reading = asyncio.create_task(site.channel.batch_read(HUNG_GARBAGE, 10, 1, 1 << 20))
-        await site.wait_until_blocked()
-        await site.verify(HEALTHY)
-        await site.check_nothing_waits()
+    async with loaded_bookie(cluster) as load:
+        assert await load.channel.batch_read(HUNG_GARBAGE, 0, 5, 1 << 20)
+        cluster.disks.hang("ledgers", "/ledgers/current/0.log")
+        reading = asyncio.create_task(load.channel.batch_read(HUNG_GARBAGE, 10, 1, 1 << 20))
+        await load.wait_until_blocked()
+        await load.verify(HEALTHY)
+        await load.check_nothing_waits()
         with pytest.raises(ReadError):
             await reading
 
 
-async def test_a_hung_log_affects_nothing(disks: Disks) -> None:
-    async with loaded_site(disks) as site:
-        disks.hang("bookie.log")
-        await site.admin.take_directory_offline(NAME, str(disks.root / "ledgers"), force=True)
-        await site.wait_until_blocked()
-        await site.check_nothing_waits()
-        assert await asyncio.to_thread(site.bookie.stop) == 0
+async def test_a_hung_log_affects_nothing(cluster: Cluster) -> None:
+    async with loaded_bookie(cluster) as load:
+        cluster.disks.hang("bookie.log")
+        await load.admin.take_directory_offline(NAME, str(cluster.disks.root / "ledgers"), force=True)
+        await load.wait_until_blocked()
+        await load.check_nothing_waits()
+        assert await asyncio.to_thread(load.bookie.stop) == 0
 
 
-def test_calls_on_the_main_thread_or_with_the_gil_are_reported(disks: Disks) -> None:
+def test_calls_on_the_main_thread_or_with_the_gil_are_reported(tmp_path: Path) -> None:
+    disks = Disks(tmp_path)
     program = f"""if True:
         import ctypes, os, threading
         os.access("{disks.root}/main", 0)

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.bookie_process import BookieProcess, bookies
+from tests.support.cluster import Cluster
 from tests.support.command_line import CommandLine
 
 
@@ -24,10 +24,17 @@ def uri(tmp_path: Path) -> str:
 
 
 @pytest.fixture
-def cluster(tmp_path: Path, uri: str) -> Iterator[list[BookieProcess]]:
+def cluster(tmp_path: Path, uri: str) -> Iterator[Cluster]:
     """Initialize the cluster at `uri`, and run three bookies in it."""
-    with bookies(uri, tmp_path, 3) as started:
+    with Cluster(tmp_path, 3, uri=uri) as started:
         yield started
+
+
+@pytest.fixture
+def empty_cluster(tmp_path: Path, uri: str) -> Iterator[Cluster]:
+    """Initialize the cluster at `uri`, for a test that adds its own bookies."""
+    with Cluster(tmp_path, uri=uri) as cluster:
+        yield cluster
 
 
 @pytest.fixture(scope="module")

@@ -19,7 +19,8 @@ from typing import Any
 from bkctl.__main__ import main
 from bkctl.metadata.store import MetadataStore
 from bkctl.pulsar.topic_names import encode_name
-from tests.support.bookie_process import BookieProcess, bkctl, bookies
+from tests.support.bookie_process import bkctl
+from tests.support.cluster import Cluster
 from tests.support.undo_check import all_changes_kept
 from tests.unit.pulsar.broker_bytes import cursor, managed_ledger
 
@@ -28,7 +29,7 @@ HOSTILE = "\x1b]2;taken\x07 \x1b[5;7m \x9b2J \u202etfel"
 RUNNING, STOPPED = "bookie-1", "bookie-2"
 EMPTY = "bookie-3"  # stopped before there were ledgers
 
-# `Cluster` substitutes the words in braces. {new_ledger} is a different ledger each time.
+# `Samples` substitutes the words in braces. {new_ledger} is a different ledger each time.
 COMMAND_LINES = {
     "top": "--once",
     "health": "",
@@ -286,8 +287,8 @@ LOCAL = {  # commands that do not use the metadata store
 
 
 @dataclass(frozen=True, slots=True)
-class Cluster:
-    """One running and two stopped bookies, and a closed ledger with two replicas."""
+class Samples:
+    """The commands' arguments: one running and two stopped bookies, and a closed ledger with two replicas."""
 
     uri: str
     directory: Path
@@ -353,11 +354,12 @@ class Cluster:
 
 
 @contextlib.contextmanager
-def cluster(directory: Path) -> Iterator[Cluster]:
+def samples(directory: Path) -> Iterator[Samples]:
     uri = f"sqlite://{directory}/metadata.db"
-    with bookies(uri, directory, 2, first_ledgers=2) as (_, second):
-        empty = BookieProcess(uri, directory / EMPTY, EMPTY)
-        empty.start()
+    with Cluster(directory, uri=uri) as cluster:
+        cluster.add(RUNNING, ledgers=2)
+        second, empty = cluster.add(STOPPED), cluster.add(EMPTY)
+        cluster.start()
         empty.stop()
         shape = ["-E", "2", "-Q", "2", "-A", "2", "-o", "name"]
         meta = ["--meta", f"pulsar/managed-ledger={HOSTILE}", "--meta", f"{HOSTILE}=key"]
@@ -398,7 +400,7 @@ def cluster(directory: Path) -> Iterator[Cluster]:
         (directory / "bench").write_text(run(bench)[1])
         run(["context", "add", "here", uri])
         asyncio.run(_add_topic(uri, int(written.stdout)))
-        yield Cluster(uri, directory, int(written.stdout))
+        yield Samples(uri, directory, int(written.stdout))
 
 
 async def _add_topic(uri: str, ledger_id: int) -> None:
@@ -426,7 +428,7 @@ def shape_of(document: dict[str, Any]) -> dict[str, Any]:
 
 
 def _shapes() -> dict[str, Any]:
-    with tempfile.TemporaryDirectory() as name, cluster(Path(name)) as made:
+    with tempfile.TemporaryDirectory() as name, samples(Path(name)) as made:
         shapes = {}
         for command in COMMAND_LINES:
             code, out, err = run([*made.command_line(command), "-o", "json"])

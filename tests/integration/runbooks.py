@@ -16,8 +16,8 @@ from unittest.mock import patch
 
 from bkctl.client import BlockingBookKeeper
 from bkctl.client.blocking import BlockingLedgerWriter
-from tests.support.bookie_process import BookieProcess
 from tests.support.child_site import fixed_disk
+from tests.support.cluster import Cluster
 from tests.support.command_line import CommandLine
 from tests.support.forking.process import path_with_bkctl
 from tests.support.manual import DOCS, Step, TerminalCommand, missing_lines, steps_of
@@ -54,41 +54,45 @@ def _ranges(ids: Collection[int]) -> Iterator[tuple[int, int]]:
     return zip(firsts, lasts, strict=True)
 
 
-class Cluster:
-    """Bookie processes with the names of the manual, and a record of the entries that they have acknowledged.
+class Production:
+    """The manual's context `prod`: its names, its configuration files, and its acknowledged entries.
 
     The operator works on b1, whose disks are below `data`. The pages call that directory `/data`.
     """
 
     def __init__(self, directory: Path, bkctl: CommandLine, stack: ExitStack) -> None:
-        self.directory, self.bkctl, self.stack = directory, bkctl, stack
+        self.directory, self.bkctl = directory, bkctl
         # The long paths of pytest, or a long TMPDIR, would be wrapped or truncated in the output.
         self.home = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="", dir="/tmp")))
         disk = fixed_disk.describe(self.home, total_bytes=256 << 30, free_bytes=160 << 30)
         stack.enter_context(patch.dict(os.environ, {fixed_disk.VARIABLE: disk}))
         self.data = self.home / "disks/b1"
-        self.uri = f"sqlite://{self.home}/metadata.db"
-        self.prefix: Sequence[str] = ()  # a wrapper command for new bookies
-        self.bookies: dict[str, BookieProcess] = {}
+        uri = f"sqlite://{self.home}/metadata.db"
+        self.cluster = stack.enter_context(Cluster(self.data.parent, uri=uri, initialize=False))
         self.acknowledged: dict[int, dict[int, bytes]] = {}  # by ledger id and entry id
 
     def use_zookeeper(self) -> ZooKeeperServer:
         """Keep the metadata in ZooKeeper, whose files are in `zookeeper/data` below `directory`."""
-        server = self.stack.enter_context(closing(ZooKeeperServer(directory=self.directory / "zookeeper")))
+        server = self.cluster.keep(closing(ZooKeeperServer(directory=self.directory / "zookeeper")))
         server.start()
-        self.uri = f"zk://{server.hosts}/ledgers"
+        self.cluster.uri = f"zk://{server.hosts}/ledgers"
         return server
 
     def add(self, *names: str, **settings: object) -> None:
-        """Start new bookies. The first call also creates the cluster and the operator's context."""
-        if not self.bookies:
-            self.run(f"cluster init -u {self.uri}")
-            self.bkctl.run("context", "add", "prod", self.uri).check_returncode()
+        """Start new bookies."""
+        self.configure(*names, **settings)
+        self.cluster.start(*names)
+
+    def configure(self, *names: str, **settings: object) -> None:
+        """Add stopped bookies. The first call also creates the cluster and the operator's context."""
+        if not self.cluster:
+            self.run(f"cluster init -u {self.cluster.uri}")
+            self.bkctl.run("context", "add", "prod", self.cluster.uri).check_returncode()
             self.bkctl.run("context", "set", "prod", *_LONG_TIMEOUTS).check_returncode()
         for name in names:
             disks = self.data.with_name(name)
             own = {
-                "metadataServiceUri": self.uri,
+                "metadataServiceUri": self.cluster.uri,
                 "bookieId": f"{name}:3181",
                 "bookiePort": free_port(),
                 "journalDirectories": disks / "0/journal",
@@ -98,31 +102,14 @@ class Cluster:
             conf.write_text(
                 "".join(f"{key}={value}\n" for key, value in (_SETTINGS | own | settings).items())
             )
-            log = self.directory / f"{name}.log"
-            bookie = self.bookies[name] = BookieProcess(self.uri, disks, name, prefix=self.prefix, log=log)
-            bookie.arguments = ["-c", str(conf)]
-            self.stack.callback(lambda each: each.process is None or each.kill(), bookie)
-        self.start(*names)
-
-    def start(self, *names: str) -> None:
-        """Start these bookies, or else all of them."""
-        for name in names or self.bookies:
-            self.bookies[name].start(wait=False)
-        for name in names or self.bookies:
-            self.bookies[name].wait_ready()
-
-    def stop(self, *names: str) -> None:
-        """Stop these bookies, or else all of them, if they are running."""
-        for name in names or self.bookies:
-            if self.bookies[name].process is not None:
-                assert self.bookies[name].stop() == 0
+            self.cluster.add(name, conf=conf, log=self.directory / f"{name}.log")
 
     def run(self, arguments: str) -> list[dict[str, Any]]:
         """Run a command that is not on a page, and return its rows. It must succeed."""
         return self.bkctl.items(*shlex.split(arguments))
 
     def client(self) -> BlockingBookKeeper:
-        return BlockingBookKeeper(self.uri, add_timeout_ms=60_000, read_timeout_ms=60_000)
+        return BlockingBookKeeper(self.cluster.uri, add_timeout_ms=60_000, read_timeout_ms=60_000)
 
     def append(self, writer: BlockingLedgerWriter, count: int = 200, size_bytes: int = 100) -> None:
         """Add entries that differ from all others, and record them once they are acknowledged."""
@@ -186,8 +173,8 @@ class Operator:
     scenario readable and in step with the page.
     """
 
-    def __init__(self, cluster: Cluster, sections: Sequence[str]) -> None:
-        self._cluster = cluster
+    def __init__(self, prod: Production, sections: Sequence[str]) -> None:
+        self._prod = prod
         self.prefix: Sequence[str] = ()  # a wrapper for the next commands
         self.remaining = deque(step for section in sections for step in steps_in(section))
 
@@ -225,7 +212,7 @@ class Operator:
     def systemctl(self, verb: str) -> None:
         """Start or stop b1 in the place of systemd."""
         self._next(f"sudo systemctl {verb} bookie")
-        {"start": self._cluster.start, "stop": self._cluster.stop}[verb]("b1")
+        {"start": self._prod.cluster.start, "stop": self._prod.cluster.stop}[verb]("b1")
 
     def skip(self, words: str) -> None:
         """Leave a command that needs no particular state to test_documented_commands.py."""
@@ -235,8 +222,8 @@ class Operator:
     def enter(self, command: str, answers: Sequence[str]) -> TerminalCommand:
         """Start any command on a terminal, with the answers to its prompts."""
         return TerminalCommand(
-            f"cd {shlex.quote(str(self._cluster.directory))} && {shlex.join(self.prefix)} {command}",
-            self._cluster.bkctl.environment | {"PATH": path_with_bkctl()},
+            f"cd {shlex.quote(str(self._prod.directory))} && {shlex.join(self.prefix)} {command}",
+            self._prod.bkctl.environment | {"PATH": path_with_bkctl()},
             typed="".join(f"{answer}\n" for answer in answers),
         )
 
@@ -248,7 +235,7 @@ class Operator:
 
     def _start(self, step: Step) -> TerminalCommand:
         answers = [answer for line in step.shown for answer in _ANSWER.findall(line)]
-        return self.enter(step.text.replace("/data/", f"{self._cluster.data}/"), answers)
+        return self.enter(step.text.replace("/data/", f"{self._prod.data}/"), answers)
 
     def _attempt(self, step: Step, codes: Collection[int]) -> tuple[str, str]:
         with closing(self._start(step)) as command:
@@ -259,7 +246,7 @@ class Operator:
         with suppress(ConditionTimeoutError):
             command.wait(_TIMEOUT_S)
         code = command.process.returncode
-        printed = command.printed().replace(str(self._cluster.data), "/data").replace("127.0.0.1:", "b1:")
+        printed = command.printed().replace(str(self._prod.data), "/data").replace("127.0.0.1:", "b1:")
         print(f"$ {step.command}\n{printed}")  # pytest shows this if the test fails
         # A dumb terminal gets ASCII symbols, and it has echoed each answer before its prompt.
         missing = missing_lines([_ANSWER.sub("", line).replace("✗", "x") for line in step.shown], printed)

@@ -9,7 +9,8 @@ from unittest.mock import ANY
 
 import pytest
 
-from tests.support.bookie_process import BookieProcess, bkctl, bookies
+from tests.support.bookie_process import bkctl
+from tests.support.cluster import Cluster
 from tests.support.polling import eventually
 
 pytestmark = pytest.mark.long
@@ -72,7 +73,7 @@ def refused(uri: str, *words: str) -> tuple[int, str]:
 
 def test_a_collection_is_watched_begun_paused_and_resumed(tmp_path: Path) -> None:
     uri = f"sqlite://{tmp_path}/metadata.db"
-    with bookies(uri, tmp_path, 2, ONCE):
+    with Cluster(tmp_path, 2, ONCE, uri=uri):
         found = document(uri, "gc", "status")
         assert (found["apiVersion"], found["kind"]) == ("bkctl/v1", "GcStatusList")
         assert found["items"] == [GC_STATUS, GC_STATUS | {"bookie_id": "bookie-2"}]
@@ -112,7 +113,7 @@ def test_a_collection_is_watched_begun_paused_and_resumed(tmp_path: Path) -> Non
 
 def test_a_bookie_is_found_by_its_configuration(tmp_path: Path) -> None:
     uri = f"sqlite://{tmp_path}/metadata.db"
-    with bookies(uri, tmp_path, 1, ONCE):
+    with Cluster(tmp_path, 1, ONCE, uri=uri):
         conf = tmp_path / "bk_server.conf"
         conf.write_text("bookieId=bookie-1\n")
         assert items(uri, "gc", "status", "-c", str(conf)) == [GC_STATUS]
@@ -122,7 +123,7 @@ def test_a_bookie_is_found_by_its_configuration(tmp_path: Path) -> None:
 
 def test_an_operator_steers_a_bookie(tmp_path: Path) -> None:
     uri = f"sqlite://{tmp_path}/metadata.db"
-    with bookies(uri, tmp_path, 1, ONCE) as (bookie,):
+    with Cluster(tmp_path, 1, ONCE, uri=uri) as (bookie,):
         found = document(uri, "bookie", "readonly", "on", "bookie-1")
         assert found == {
             "apiVersion": "bkctl/v1",
@@ -159,7 +160,7 @@ def test_an_operator_steers_a_bookie(tmp_path: Path) -> None:
 
 def test_a_bookie_without_admin_service_is_reported_in_one_line(tmp_path: Path) -> None:
     uri = f"sqlite://{tmp_path}/metadata.db"
-    with bookies(uri, tmp_path, 1, [*ONCE, "bkctl.adminEnabled=false"]):
+    with Cluster(tmp_path, 1, [*ONCE, "bkctl.adminEnabled=false"], uri=uri):
         code, line = refused(uri, "gc", "status", "bookie-1")
         assert (code, "neither an admin service nor an HTTP one" in line) == (3, True)
         (shown,) = items(uri, "bookie", "show", "bookie-1")
@@ -170,7 +171,7 @@ def test_a_bookie_without_admin_service_is_reported_in_one_line(tmp_path: Path) 
 def test_a_bookie_with_http_alone_is_asked_as_one_of_java(tmp_path: Path) -> None:
     uri = f"sqlite://{tmp_path}/metadata.db"
     settings = [*ONCE, "bkctl.adminEnabled=false", "httpServerEnabled=true", "httpServerPort=0"]
-    with bookies(uri, tmp_path, 1, settings):
+    with Cluster(tmp_path, 1, settings, uri=uri):
         (row,) = items(uri, "gc", "pause", "bookie-1", "--minor")
         assert (row["phase"], row["paused"]) == ("idle", ["minor"])
         (row,) = items(uri, "gc", "run", "bookie-1", "--major")
@@ -183,16 +184,13 @@ def test_a_bookie_with_http_alone_is_asked_as_one_of_java(tmp_path: Path) -> Non
 
 def test_a_second_bookie_on_the_same_admin_port_does_not_start(tmp_path: Path) -> None:
     uri = f"sqlite://{tmp_path}/metadata.db"
-    with bookies(uri, tmp_path, 1, ONCE):
+    with Cluster(tmp_path, 1, ONCE, uri=uri) as cluster:
         (row,) = items(uri, "bookie", "list")
         (port,) = (e["port"] for e in row["endpoints"] if e["protocol"] == "bkctl-admin-grpc")
-        second = BookieProcess(uri, tmp_path / "second", "second", [f"bkctl.adminPort={port}"])
+        second = cluster.add("second", [f"bkctl.adminPort={port}"])
         second.start(wait=False)
         assert second.process is not None
-        try:
-            assert second.process.wait(60) == 2
-        finally:
-            second.kill()
+        assert second.process.wait(60) == 2
         lines = second.log.read_text().splitlines()
         assert [line for line in lines if "bkctl.adminPort" in line]
         assert not any("Traceback" in line for line in lines)
@@ -224,7 +222,7 @@ def test_a_bookie_whose_statistics_are_watched_leaves_in_order(tmp_path: Path, n
         finally:
             await store.close()
 
-    with bookies(uri, tmp_path, 1, ONCE) as (bookie,):
+    with Cluster(tmp_path, 1, ONCE, uri=uri) as (bookie,):
         follower = threading.Thread(target=lambda: asyncio.run(follow()))
         follower.start()
         try:
@@ -241,7 +239,7 @@ def test_a_bookie_whose_statistics_are_watched_leaves_in_order(tmp_path: Path, n
 
 def test_grpc_is_loaded_on_the_first_call(tmp_path: Path) -> None:
     uri = f"sqlite://{tmp_path}/metadata.db"
-    with bookies(uri, tmp_path, 1) as (bookie,):
+    with Cluster(tmp_path, 1, uri=uri) as (bookie,):
         assert bookie.process is not None
         mapped = Path(f"/proc/{bookie.process.pid}/maps")
         assert "cygrpc" not in mapped.read_text()

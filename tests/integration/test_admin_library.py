@@ -4,12 +4,12 @@ from pathlib import Path
 
 from bkctl.client import BlockingBookKeeper
 from bkctl.operations import BlockingBookKeeperAdmin
-from tests.support.bookie_process import BookieProcess, bookies
+from tests.support.cluster import Cluster
 
 
 def test_a_running_bookie_is_controlled(tmp_path: Path) -> None:
     uri = f"sqlite://{tmp_path}/metadata.db"
-    with bookies(uri, tmp_path, 1) as (bookie,), BlockingBookKeeperAdmin(uri) as admin:
+    with Cluster(tmp_path, 1, uri=uri) as (bookie,), BlockingBookKeeperAdmin(uri) as admin:
         assert admin.set_read_only(bookie.name).state == admin.bookie_mode(bookie.name).state == "ro"
         assert admin.set_read_only(bookie.name, False).state == "rw"
         assert admin.flush_bookie(bookie.name) >= 0
@@ -18,7 +18,8 @@ def test_a_running_bookie_is_controlled(tmp_path: Path) -> None:
 
 def test_a_renamed_bookie_serves_its_ledgers(tmp_path: Path) -> None:
     uri, conf = f"sqlite://{tmp_path}/metadata.db", tmp_path / "new.conf"
-    with bookies(uri, tmp_path, 1) as (bookie,):
+    with Cluster(tmp_path, 1, uri=uri) as cluster:
+        (bookie,) = cluster
         with (
             BlockingBookKeeper(uri) as client,
             client.create_ledger(ensemble_size=1, write_quorum_size=1, ack_quorum_size=1) as writer,
@@ -32,11 +33,8 @@ def test_a_renamed_bookie_serves_its_ledgers(tmp_path: Path) -> None:
         with BlockingBookKeeperAdmin(uri) as admin:
             plan = admin.plan_rename(bookie.name, "new", conf)
             assert (plan.ledgers, admin.rename_bookie(plan).ledgers) == ([writer.ledger_id], 1)
-        renamed = BookieProcess(uri, home, "new")
-        try:
-            renamed.start()
-            with BlockingBookKeeper(uri) as client:
-                reader = client.open_ledger(writer.ledger_id)
-                assert [entry.payload for entry in reader.entries()] == [b"kept"]
-        finally:
-            renamed.kill()
+        renamed = cluster.add("new", directory=home)
+        renamed.start()
+        with BlockingBookKeeper(uri) as client:
+            reader = client.open_ledger(writer.ledger_id)
+            assert [entry.payload for entry in reader.entries()] == [b"kept"]

@@ -13,8 +13,9 @@ import pytest
 from bkctl.client.bookkeeper import BookKeeper
 from bkctl.types import LedgerId
 from tests.integration.replication import ENTRIES, write_ledgers
-from tests.support.bookie_process import BookieProcess, bkctl, bookies
+from tests.support.bookie_process import BookieProcess, bkctl
 from tests.support.certificates import authority
+from tests.support.cluster import Cluster
 from tests.support.polling import eventually
 
 pytestmark = pytest.mark.long
@@ -24,17 +25,13 @@ SOON = ("openLedgerRereplicationGracePeriod=500", "lockReleaseOfFailedLedgerGrac
 
 @contextmanager
 def autorecovery(uri: str, directory: Path, *settings: str) -> Iterator[BookieProcess]:
-    process = BookieProcess(uri, directory, "autorecovery")
-    process.arguments = ["-u", uri]
-    for setting in (*SOON, *settings):
-        process.arguments += ["--set", setting]
-    process.verb = ("autorecovery", "start")
-    process.start()
-    try:
+    with Cluster(directory, uri=uri, initialize=False) as processes:
+        process = processes.add("autorecovery")
+        process.verb, process.arguments = ("autorecovery", "start"), ["-u", uri]
+        for setting in (*SOON, *settings):
+            process.arguments += ["--set", setting]
+        process.start()
         yield process
-    finally:
-        if process.process is not None:
-            process.kill()
 
 
 def items(uri: str, *words: str) -> list[dict[str, object]]:
@@ -68,7 +65,7 @@ def test_a_bookie_dies_under_load_and_a_worker_in_the_middle_of_its_work(tmp_pat
                 await busy.append_many(ENTRIES[:20])
             await busy.close()
 
-    with bookies(uri, tmp_path, 4) as started:
+    with Cluster(tmp_path, 4, uri=uri) as started:
         with autorecovery(uri, tmp_path / "first", "replicationRateByBytes=1000") as first:  # cannot finish
             asyncio.run(load(started[1]))
             eventually(lambda: any(i["worker"] for i in items(uri, "autorecovery", "list")), "it copies")
@@ -114,7 +111,7 @@ def test_bookies_restore_the_replicas_of_the_one_that_was_the_auditor(
     Path(tmp_path, "client.conf").write_text("".join(f"{key}={value}\n" for key, value in shown.items()))
     monkeypatch.setenv("BKCTL_CLIENT_CONF", str(tmp_path / "client.conf"))  # for the commands
     texts = [f"{key}={value}" for key, value in (shown | wanted).items()]
-    with bookies(uri, tmp_path, 4, [*SOON, *texts, "autoRecoveryDaemonEnabled=true"]) as started:
+    with Cluster(tmp_path, 4, [*SOON, *texts, "autoRecoveryDaemonEnabled=true"], uri=uri) as started:
 
         async def load() -> None:
             async with await BookKeeper.connect(
@@ -137,7 +134,7 @@ def test_bookies_restore_the_replicas_of_the_one_that_was_the_auditor(
 
 def test_nothing_is_copied_while_it_is_switched_off(tmp_path: Path) -> None:
     uri = f"sqlite://{tmp_path}/metadata.db"
-    with bookies(uri, tmp_path, 2) as started:
+    with Cluster(tmp_path, 2, uri=uri) as started:
         written = bkctl(
             "ledger", "write", "-u", uri, "-E", "1", "-Q", "1", "-A", "1", "-o", "name", stdin=b"1"
         )
@@ -171,7 +168,7 @@ def test_an_operator_verifies_markers_and_replicates_single_ledgers(tmp_path: Pa
         async with await BookKeeper.connect(uri) as client:
             return await write_ledgers(client, 2)
 
-    with bookies(uri, tmp_path, 3) as started:
+    with Cluster(tmp_path, 3, uri=uri) as started:
         first, second = map(str, asyncio.run(load()))
         assert bkctl("autorecovery", "verify", first, "-u", uri).returncode == 0
         started[1].kill()
@@ -188,8 +185,7 @@ def test_an_operator_verifies_markers_and_replicates_single_ledgers(tmp_path: Pa
         assert items(uri, "autorecovery", "verify", "--clear-healthy")[0]["cleared"] is True
         assert items(uri, "autorecovery", "list") == []
         started[2].kill()
-        started.append(BookieProcess(uri, tmp_path / "bookie-4", "bookie-4"))
-        started[3].start()
+        started.add("bookie-4").start()
         restored = items(uri, "autorecovery", "replicate", first, second)
         assert [row["state"] for row in restored] == ["restored", "restored"]
         assert not items(uri, "ledger", "list", "--bookie", "bookie-3")
@@ -213,7 +209,7 @@ def test_missed_entries_are_restored_although_no_auditor_saw_the_absence(tmp_pat
             await client.recover_ledger(recovered.ledger_id)
             return [str(ledger.ledger_id) for ledger in ledgers]
 
-    with bookies(uri, tmp_path, 3) as started:
+    with Cluster(tmp_path, 3, uri=uri) as started:
         ledger_ids = asyncio.run(write(started[0]))
         started[0].start()
         verify = ("ledger", "verify", *ledger_ids, "-u", uri)

@@ -7,7 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.bookie_process import BookieProcess, bkctl, bookies
+from tests.support.bookie_process import bkctl
+from tests.support.cluster import Cluster
 
 
 def refused_start(tmp_path: Path, *arguments: str) -> tuple[int, str]:
@@ -49,16 +50,17 @@ def test_a_bookie_says_in_one_line_why_it_does_not_start(tmp_path: Path) -> None
 
 def test_an_unknown_key_is_a_warning_and_the_bookie_serves(tmp_path: Path) -> None:
     uri = f"sqlite://{tmp_path}/metadata.db"
-    with bookies(uri, tmp_path, 1, ["jornalMaxSizeMB=1"]) as (bookie,):
+    with Cluster(tmp_path, 1, ["jornalMaxSizeMB=1"], uri=uri) as (bookie,):
         assert "did you mean journalMaxSizeMB?" in bookie.log.read_text()
 
 
 def test_directories_of_another_bookie_are_refused_and_unharmed(tmp_path: Path) -> None:
     uri = f"sqlite://{tmp_path}/metadata.db"
-    with bookies(uri, tmp_path, 2) as (one, two):
+    with Cluster(tmp_path, 2, uri=uri) as cluster:
+        one, two = cluster
         one.stop()
         two.stop()
-        other = BookieProcess(uri, one.directory, "bookie-2")
+        other = cluster.add("bookie-2", directory=one.directory)
         other.start(wait=False)
         assert other.process is not None
         assert other.process.wait(90) == 5
@@ -71,7 +73,7 @@ def test_directories_of_another_bookie_are_refused_and_unharmed(tmp_path: Path) 
 @pytest.mark.fault("F35", "F37")
 def test_garbage_on_the_wire_harms_no_other_client(tmp_path: Path) -> None:
     uri = f"sqlite://{tmp_path}/metadata.db"
-    with bookies(uri, tmp_path, 1) as (bookie,):
+    with Cluster(tmp_path, 1, uri=uri) as (bookie,):
         host, port = bookie.address.rsplit(":", 1)
         over = struct.pack(">i", 1 << 30)
         unknown = struct.pack(">iI", 4, 0x02FF0000)
@@ -99,7 +101,7 @@ def test_garbage_on_the_wire_harms_no_other_client(tmp_path: Path) -> None:
 
 def test_an_entry_over_the_maximum_is_refused_by_the_client(tmp_path: Path) -> None:
     uri = f"sqlite://{tmp_path}/metadata.db"
-    with bookies(uri, tmp_path, 1):
+    with Cluster(tmp_path, 1, uri=uri):
         shape = ["-E", "1", "-Q", "1", "-A", "1"]
         large = tmp_path / "large"
         large.write_bytes(b"x" * (6 << 20))
@@ -112,7 +114,7 @@ def test_a_metadata_file_that_vanishes_is_lost_not_empty(tmp_path: Path) -> None
     """The bookie keeps its data, and does not mistake the missing store for an empty cluster."""
     uri = f"sqlite://{tmp_path}/store/metadata.db"
     (tmp_path / "store").mkdir()
-    with bookies(uri, tmp_path, 1) as (bookie,):
+    with Cluster(tmp_path, 1, uri=uri) as (bookie,):
         shape = ["-E", "1", "-Q", "1", "-A", "1"]
         assert bkctl("ledger", "write", "-u", uri, *shape, stdin=b"kept\n").returncode == 0
         moved = tmp_path / "moved"

@@ -19,7 +19,8 @@ import pytest
 from bkctl.metadata.drivers.sqlite import SqliteTree
 from tests.integration.small_disk import mounted
 from tests.integration.terminal import Terminal
-from tests.support.bookie_process import bkctl, bookies
+from tests.support.bookie_process import bkctl
+from tests.support.cluster import Cluster
 from tests.support.command_line import CommandLine, interrupted
 from tests.support.polling import eventually
 from tests.support.ports import free_port
@@ -42,7 +43,7 @@ def asked(*words: str) -> tuple[int, list[dict[str, Any]]]:
 
 
 def test_probes_and_stop_checks_follow_a_bookie_that_is_killed(tmp_path: Path, uri: str) -> None:
-    with bookies(uri, tmp_path, 4) as running:
+    with Cluster(tmp_path, 4, uri=uri) as running:
         written = bkctl("ledger", "write", "-E", "2", "-w", "2", "-a", "2", "-u", uri, stdin=b"entry\n" * 10)
         assert written.returncode == 0, written.stderr
         _, (ledger,) = asked("ledger", "list", "-u", uri)
@@ -78,7 +79,7 @@ async def test_a_bookie_that_has_just_become_writable_is_not_reported_as_read_on
     tmp_path: Path, uri: str
 ) -> None:
     """It is briefly registered as both writable and read-only, so its own report decides."""
-    with bookies(uri, tmp_path, 1) as (bookie,):
+    with Cluster(tmp_path, 1, uri=uri) as (bookie,):
         tree = SqliteTree(tmp_path / "metadata.db")
         await tree.open()
         await tree.create(f"/ledgers/available/readonly/{bookie.name}")
@@ -91,7 +92,7 @@ async def test_a_bookie_that_has_just_become_writable_is_not_reported_as_read_on
 async def test_a_bookie_that_refuses_is_reported_as_read_only_before_it_is_registered_so(
     tmp_path: Path, uri: str
 ) -> None:
-    with bookies(uri, tmp_path, 1, ["forceReadOnlyBookie=true"]) as (bookie,):
+    with Cluster(tmp_path, 1, ["forceReadOnlyBookie=true"], uri=uri) as (bookie,):
         tree = SqliteTree(tmp_path / "metadata.db")
         await tree.open()
         registered = await tree.get(f"/ledgers/available/readonly/{bookie.name}")
@@ -107,7 +108,7 @@ def test_a_write_that_is_called_off_leaves_no_ledger(
     tmp_path: Path, uri: str, command_line: CommandLine, verb: str, number: int
 ) -> None:
     """The bookie is suspended, so that the command hangs in its add."""
-    with bookies(uri, tmp_path / "cluster", 1) as (bookie,):
+    with Cluster(tmp_path / "cluster", 1, uri=uri) as (bookie,):
         bookie.signal(signal.SIGSTOP)
         words = ("--within", "60") if verb == "probe" else ()
         process = command_line.start("bookie", verb, bookie.name, "--write", *words, "-u", uri)
@@ -128,7 +129,7 @@ def test_a_ping_on_a_terminal_reports_each_round_and_sums_up_after_ctrl_c(
 ) -> None:
     command = [sys.executable, "-m", "bkctl", "bookie", "ping", "--all", "-n", "0", "--interval", "0.1"]
     with (
-        bookies(uri, tmp_path / "cluster", 1),
+        Cluster(tmp_path / "cluster", 1, uri=uri),
         Terminal([*command, "-u", uri], 120, 30, command_line.environment) as terminal,
     ):
         terminal.until(lambda text: text.count(": connect") >= 3, "three rounds are told")  # or later ones
@@ -141,7 +142,7 @@ def test_a_ping_on_a_terminal_reports_each_round_and_sums_up_after_ctrl_c(
 
 def test_probes_of_liveness_are_cheap(tmp_path: Path, uri: str) -> None:
     """Measured in CPU time, so that a busy machine does not fail it."""
-    with bookies(uri, tmp_path, 1) as (bookie,):
+    with Cluster(tmp_path, 1, uri=uri) as (bookie,):
         command = [sys.executable, "-m", "bkctl", "bookie", "probe", "--address", bookie.address]
         before = resource.getrusage(resource.RUSAGE_CHILDREN)
         for _ in range(3):
@@ -193,18 +194,11 @@ def contents(directory: Path) -> set[str]:
     return {str(path) for path in directory.rglob("*")}
 
 
-def run_once(conf: Path) -> None:
+def run_once(uri: str, conf: Path) -> None:
     """Start and stop the bookie, so that its directories are initialized."""
-    process = subprocess.Popen(
-        [sys.executable, "-m", "bkctl", "bookie", "start", "-c", str(conf)],
-        stdout=subprocess.PIPE,
-        stderr=subprocess.DEVNULL,
-    )
-    assert process.stdout is not None
-    line = process.stdout.readline()
-    process.send_signal(signal.SIGTERM)
-    process.stdout.close()
-    assert (line.startswith(b"ready"), process.wait(90)) == (True, 0)
+    with Cluster(conf.parent, uri=uri, initialize=False) as cluster:
+        cluster.add(conf=conf).start()
+        cluster.stop()
 
 
 def test_a_preflight_before_the_first_start_changes_nothing(tmp_path: Path, uri: str) -> None:
@@ -218,7 +212,7 @@ def test_a_preflight_before_the_first_start_changes_nothing(tmp_path: Path, uri:
 
 
 def test_a_running_bookie_is_known_again(tmp_path: Path, uri: str) -> None:
-    with bookies(uri, tmp_path, 1) as (bookie,):
+    with Cluster(tmp_path, 1, uri=uri) as (bookie,):
         assert bookie.process is not None
         port = bookie.address.rpartition(":")[2]
         words = ["-p", port, *bookie.arguments[4:]]
@@ -271,7 +265,7 @@ def test_a_full_disk_is_found_and_nothing_is_left_on_it(tmp_path: Path, uri: str
     assert bkctl("cluster", "init", "-u", uri).returncode == 0
     with mounted(tmp_path / "disk"):
         conf = configured(tmp_path / "disk", uri, free_port(), **{"bkctl.ledgerReserveBytes": "1048576"})
-        run_once(conf)
+        run_once(uri, conf)
         assert "problem" not in states(examined("disk", "-c", str(conf))["disk", "space"])
         fill(tmp_path / "disk" / "filler")
         before = contents(tmp_path / "disk")
@@ -291,7 +285,7 @@ def test_a_disk_that_was_exchanged_and_a_port_that_is_taken(tmp_path: Path, uri:
         found = examined("net", "-c", str(conf))
         assert states(found["net", "port"]) == ["problem"]
         assert f"process {os.getpid()} " in found["net", "port"][0]["detail"]
-    run_once(conf)
+    run_once(uri, conf)
     assert states(examined("cookie", "-c", str(conf))["cookie", "cookie"]) == ["ok"]
     (tmp_path / "b" / "ledgers").rename(tmp_path / "b" / "lost")
     (tmp_path / "b" / "ledgers").mkdir()

@@ -14,7 +14,7 @@ from bkctl.client.writer import LedgerWriter
 from bkctl.types import LedgerId
 from tests.integration.every_command import run
 from tests.integration.replication import assert_fully_replicated, count_ledgers_on, items, write_ledgers
-from tests.support.bookie_process import bookies
+from tests.support.cluster import Cluster
 from tests.support.polling import eventually
 
 pytestmark = pytest.mark.long
@@ -29,7 +29,7 @@ def written(uri: str, count: int) -> None:
 
 
 def test_a_killed_recovery_continues_when_it_is_run_again(uri: str, tmp_path: Path) -> None:
-    with bookies(uri, tmp_path, 4) as started:
+    with Cluster(tmp_path, 4, uri=uri) as started:
         written(uri, 8)
         leaving = started[0].name
         count = count_ledgers_on(uri, leaving)
@@ -68,7 +68,7 @@ def test_a_bookie_that_is_gone_is_replaced_and_only_named_losses_are_given_up(
             await closed.close()
             return closed.ledger_id, unclosed.ledger_id
 
-    with bookies(uri, tmp_path, 4) as started:
+    with Cluster(tmp_path, 4, uri=uri) as started:
         leaving = started[2]
         lost, endless = asyncio.run(left_behind(leaving.name))
         leaving.kill()
@@ -102,7 +102,7 @@ def test_a_bookie_that_is_gone_is_replaced_and_only_named_losses_are_given_up(
 
 
 def test_a_bookie_that_runs_is_emptied_and_may_stop(uri: str, tmp_path: Path) -> None:
-    with bookies(uri, tmp_path, 4) as started:
+    with Cluster(tmp_path, 4, uri=uri) as started:
         written(uri, 4)
         leaving = started[0]
         words = ["bookie", "decommission", leaving.name, "--yes"]

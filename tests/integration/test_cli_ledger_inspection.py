@@ -13,7 +13,8 @@ from typing import Any
 import pytest
 
 from bkctl.formats.index import entry_key
-from tests.support.bookie_process import BookieProcess, bkctl, bookies
+from tests.support.bookie_process import bkctl
+from tests.support.cluster import Cluster
 from tests.support.polling import eventually
 from tests.support.zookeeper_server import ZooKeeperServer
 from tests.unit.offline.bookie_disks import changed_locations
@@ -33,8 +34,8 @@ def uri(request: pytest.FixtureRequest, tmp_path: Path) -> str:
 
 
 @pytest.fixture
-def running(uri: str, tmp_path: Path) -> Iterator[list[BookieProcess]]:
-    with bookies(uri, tmp_path, 3, ["bkctl.scrubEnabled=false"]) as running:  # corruption must persist
+def running(uri: str, tmp_path: Path) -> Iterator[Cluster]:
+    with Cluster(tmp_path, 3, ["bkctl.scrubEnabled=false"], uri=uri) as running:  # corruption must persist
         yield running
 
 
@@ -70,11 +71,11 @@ def registered(uri: str) -> list[str]:
 
 
 @pytest.fixture
-def inspector(uri: str, running: list[BookieProcess]) -> Inspector:
+def inspector(uri: str, running: Cluster) -> Inspector:
     return Inspector(uri)
 
 
-def test_a_bookie_that_is_killed(inspector: Inspector, running: list[BookieProcess]) -> None:
+def test_a_bookie_that_is_killed(inspector: Inspector, running: Cluster) -> None:
     inspector.write("42")
     inspector.write("43", "-E", "3", "-w", "2", "-a", "2")
     rows = inspector.ask("replicas", "42")
@@ -99,7 +100,7 @@ def test_a_bookie_that_is_killed(inspector: Inspector, running: list[BookieProce
     assert COUNT // 3 <= entries <= COUNT // 3 + 1
 
 
-def test_entries_that_a_disk_lost_and_that_rotted(inspector: Inspector, running: list[BookieProcess]) -> None:
+def test_entries_that_a_disk_lost_and_that_rotted(inspector: Inspector, running: Cluster) -> None:
     inspector.write("42")
     current = running[0].directory / "ledgers" / "current"
     assert running[0].stop() == 0
@@ -128,7 +129,7 @@ def test_entries_that_a_disk_lost_and_that_rotted(inspector: Inspector, running:
     assert (row["verdict"], row["can_read"]) == ("REPLICAS_MISSING", True)
 
 
-def test_a_recovery_that_was_killed(inspector: Inspector, running: list[BookieProcess]) -> None:
+def test_a_recovery_that_was_killed(inspector: Inspector, running: Cluster) -> None:
     inspector.write("42", "--keep-open")
     assert inspector.verdict("42", 0, "--watch", "300ms") == "WRITER_UNKNOWN"
     for bookie in running:

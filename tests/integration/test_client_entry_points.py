@@ -29,6 +29,7 @@ from bkctl.streams.recovery import LedgerShape
 from bkctl.types import BookieId, EntryId, LedgerId, LedgerMetadata, Segment
 from tests.support.bookie_process import BookieProcess, bkctl
 from tests.support.certificates import Authority
+from tests.support.cluster import Cluster
 from tests.support.polling import eventually
 from tests.support.ports import free_port
 from tests.support.secured_zookeeper import SecuredZooKeeper
@@ -47,11 +48,11 @@ _LEDGERS = 12  # a client that ignores racks passes with a probability of 2 ** -
 _PAIR = {"ensemble_size": 2, "write_quorum_size": 2, "ack_quorum_size": 2}
 
 
-class Cluster:
-    """Bookies, commands and the shell all read the file `conf`."""
+class Secured:
+    """The credentials and clients of a cluster. Bookies, commands and the shell all read the file `conf`."""
 
     def __init__(self, home: Path, zookeeper: SecuredZooKeeper) -> None:
-        self.home, self.conf, self.http_port = home, home / "bk_server.conf", free_port()
+        self.conf, self.http_port = home / "bk_server.conf", free_port()
         self.uri = f"zk+hierarchical://{zookeeper.hosts}/prod/ledgers"
         self.namespace = f"distributedlog://{zookeeper.hosts}/logs"
         script, jaas, access = home / "racks.sh", home / "jaas.conf", zookeeper.as_user("alice")
@@ -87,11 +88,13 @@ class Cluster:
         self.access["jaas_client_section"] = "Auditor"
         self.options = self.access | {"rack_script": str(script), "enforce_min_racks": True}
         http = ["httpServerEnabled=true", "httpServerHost=127.0.0.1", f"httpServerPort={self.http_port}"]
-        self.bookies = {name: self.bookie(name, http if name == _LEFT else []) for name in _ADDRESSES}
+        self.cluster = Cluster(home, uri=self.uri, initialize=False)
+        for name in _ADDRESSES:
+            self.add_bookie(name, http if name == _LEFT else [])
 
-    def bookie(self, name: str, settings: list[str]) -> BookieProcess:
+    def add_bookie(self, name: str, settings: list[str]) -> BookieProcess:
         address = _ADDRESSES.get(name, "127.0.0.3")
-        bookie = BookieProcess(self.uri, self.home / name, name, settings, address=address)
+        bookie = self.cluster.add(name, settings, address=address)
         bookie.arguments += ["-c", str(self.conf)]
         return bookie
 
@@ -150,7 +153,7 @@ class Cluster:
 
 
 @pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+def secured(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Secured]:
     home = tmp_path_factory.mktemp("secured")
     with ExitStack() as ends:
         patch = ends.enter_context(pytest.MonkeyPatch.context())
@@ -159,25 +162,21 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
         zookeeper = SecuredZooKeeper(home)
         ends.callback(zookeeper.server.close)
         zookeeper.server.start()
-        cluster = Cluster(home, zookeeper)
+        secured = Secured(home, zookeeper)
         assert (
-            bkctl("context", "add", "secured", cluster.uri, "--client-conf", str(cluster.conf)).returncode
+            bkctl("context", "add", "secured", secured.uri, "--client-conf", str(secured.conf)).returncode
             == 0
         )
-        cluster.run("cluster", "init")
-        cluster.run("log", "bind", "/logs")
-        for bookie in cluster.bookies.values():
-            bookie.start(wait=False)
-            ends.callback(lambda one: one.process is None or one.kill(), bookie)
-        for bookie in cluster.bookies.values():
-            bookie.wait_ready()
+        secured.run("cluster", "init")
+        secured.run("log", "bind", "/logs")
+        for bookie in ends.enter_context(secured.cluster):
             warnings = [line for line in bookie.log.read_text().splitlines() if " WARNING " in line]
             assert [line for line in warnings if "stored in temporary directories" not in line] == []
-        yield cluster
+        yield secured
 
 
 @contextmanager
-def _autorecovery(cluster: Cluster, *words: str) -> Iterator[None]:
+def _autorecovery(secured: Secured, *words: str) -> Iterator[None]:
     command = [sys.executable, "-m", "bkctl", "autorecovery", "start", "--bookie-id", "recovery", *words]
     with subprocess.Popen(command, stdout=subprocess.DEVNULL) as process:
         try:
@@ -186,36 +185,36 @@ def _autorecovery(cluster: Cluster, *words: str) -> Iterator[None]:
             process.terminate()
 
 
-def ledger_write(cluster: Cluster) -> None:
+def ledger_write(secured: Secured) -> None:
     refused = bkctl("-C", "secured", "ledger", "write", "-E", "3", "-Q", "2", "-A", "2", stdin=b"entry\n")
     assert b"/left has 2, /right has 1" in refused.stderr
-    cluster.run("ledger", "write", "-E", "2", stdin=b"entry\n")
+    secured.run("ledger", "write", "-E", "2", stdin=b"entry\n")
 
 
-def log_write(cluster: Cluster) -> None:
-    for name, namespace in (("by-path", "/logs"), ("by-uri", cluster.namespace)):
+def log_write(secured: Secured) -> None:
+    for name, namespace in (("by-path", "/logs"), ("by-uri", secured.namespace)):
         words = ["log", "write", name, "--namespace", namespace]
-        cluster.run("log", "create", name, "--namespace", namespace)
+        secured.run("log", "create", name, "--namespace", namespace)
         refused = bkctl("-C", "secured", *words, "-E", "3", "-Q", "2", "-A", "2", stdin=b"record\n")
         assert b"/left has 2, /right has 1" in refused.stderr
-        cluster.run(*words, "-E", "2", "-Q", "2", "-A", "2", stdin=b"record\n")
-        cluster.run("log", "delete", name, "--namespace", namespace, "--confirm", name)
-    cluster.run("ledger", "write", "-E", "2", stdin=b"entry\n")
+        secured.run(*words, "-E", "2", "-Q", "2", "-A", "2", stdin=b"record\n")
+        secured.run("log", "delete", name, "--namespace", namespace, "--confirm", name)
+    secured.run("ledger", "write", "-E", "2", stdin=b"entry\n")
 
 
-def library(cluster: Cluster) -> None:
-    with BlockingBookKeeper(cluster.uri, **cluster.options) as client:
+def library(secured: Secured) -> None:
+    with BlockingBookKeeper(secured.uri, **secured.options) as client:
         with pytest.raises(NotEnoughBookiesError):
             client.create_ledger(**_PAIR | {"ensemble_size": 3})
         with client.create_ledger(**_PAIR) as ledger:
             ledger.append(b"entry")
 
 
-def streams(cluster: Cluster) -> None:
+def streams(secured: Secured) -> None:
     async def write() -> None:
         for number in range(_LEDGERS):
-            uri = cluster.namespace if number % 2 else cluster.uri
-            async with await LogNamespace.open(uri, shape=LedgerShape(**_PAIR), **cluster.options) as logs:
+            uri = secured.namespace if number % 2 else secured.uri
+            async with await LogNamespace.open(uri, shape=LedgerShape(**_PAIR), **secured.options) as logs:
                 await logs.create(f"stream-{number}")
                 async with await logs.writer(f"stream-{number}") as writer:
                     await writer.write(b"record")
@@ -223,21 +222,21 @@ def streams(cluster: Cluster) -> None:
     asyncio.run(write())
 
 
-def bookie_recover(cluster: Cluster) -> None:
-    cluster.lose_a_bookie("gone-1")
-    cluster.run("bookie", "recover", "gone-1", "--yes")
-    cluster.run("cluster", "rebalance", "--plan")
+def bookie_recover(secured: Secured) -> None:
+    secured.lose_a_bookie("gone-1")
+    secured.run("bookie", "recover", "gone-1", "--yes")
+    secured.run("cluster", "rebalance", "--plan")
 
 
-def bookie_decommission(cluster: Cluster) -> None:
-    cluster.lose_a_bookie("gone-2")
-    cluster.run("bookie", "decommission", "gone-2", "--yes")
+def bookie_decommission(secured: Secured) -> None:
+    secured.lose_a_bookie("gone-2")
+    secured.run("bookie", "decommission", "gone-2", "--yes")
 
 
-def admin_library(cluster: Cluster) -> None:
+def admin_library(secured: Secured) -> None:
     """The test process has no credentials of its own, so every connection must use those of `connect`."""
-    cluster.lose_a_bookie("gone-11")
-    with BlockingBookKeeperAdmin(cluster.uri, **cluster.options) as admin:
+    secured.lose_a_bookie("gone-11")
+    with BlockingBookKeeperAdmin(secured.uri, **secured.options) as admin:
         plan = admin.plan_decommission("gone-11")
         assert admin.decommission(plan).removed
         assert admin.verify_ledgers(plan.ledgers.sizes).ok
@@ -248,67 +247,67 @@ def admin_library(cluster: Cluster) -> None:
         assert admin.bookie_mode(_RIGHT).state == "rw"
 
 
-def shell_recover(cluster: Cluster) -> None:
-    cluster.lose_a_bookie("gone-3")
-    cluster.shell("recover", "-f", "gone-3")
+def shell_recover(secured: Secured) -> None:
+    secured.lose_a_bookie("gone-3")
+    secured.shell("recover", "-f", "gone-3")
 
 
-def shell_with_a_uri(cluster: Cluster) -> None:
-    cluster.lose_a_bookie("gone-4")
-    cluster.shell("decommissionbookie", "-bookieid", "gone-4", "-u", cluster.uri)
+def shell_with_a_uri(secured: Secured) -> None:
+    secured.lose_a_bookie("gone-4")
+    secured.shell("decommissionbookie", "-bookieid", "gone-4", "-u", secured.uri)
 
 
-def http_recover(cluster: Cluster) -> None:
-    cluster.lose_a_bookie("gone-5")
-    cluster.http("autorecovery/bookie", {"bookie_src": ["gone-5"]})
-    cluster.wait_for_recovery("gone-5")
-    assert json.loads(cluster.http(f"ledger/read?ledger_id={max(cluster.ledgers())}")) == {"0": "entry"}
+def http_recover(secured: Secured) -> None:
+    secured.lose_a_bookie("gone-5")
+    secured.http("autorecovery/bookie", {"bookie_src": ["gone-5"]})
+    secured.wait_for_recovery("gone-5")
+    assert json.loads(secured.http(f"ledger/read?ledger_id={max(secured.ledgers())}")) == {"0": "entry"}
 
 
-def http_decommission(cluster: Cluster) -> None:
-    assert json.loads(cluster.http("bookie/sanity"))["passed"]
-    cluster.lose_a_bookie("gone-6")
-    cluster.http("autorecovery/decommission", {"bookie_src": "gone-6"})
-    cluster.wait_for_recovery("gone-6")
+def http_decommission(secured: Secured) -> None:
+    assert json.loads(secured.http("bookie/sanity"))["passed"]
+    secured.lose_a_bookie("gone-6")
+    secured.http("autorecovery/decommission", {"bookie_src": "gone-6"})
+    secured.wait_for_recovery("gone-6")
 
 
-def autorecovery_replicate(cluster: Cluster) -> None:
-    before = cluster.ledgers().keys()
-    cluster.lose_a_bookie("gone-7")
-    cluster.run("autorecovery", "replicate", *map(str, cluster.ledgers().keys() - before), "--yes")
+def autorecovery_replicate(secured: Secured) -> None:
+    before = secured.ledgers().keys()
+    secured.lose_a_bookie("gone-7")
+    secured.run("autorecovery", "replicate", *map(str, secured.ledgers().keys() - before), "--yes")
 
 
-def autorecovery_with_a_file(cluster: Cluster) -> None:
-    cluster.lose_a_bookie("gone-8")
-    with _autorecovery(cluster, "-c", str(cluster.conf)):
-        cluster.wait_for_recovery("gone-8")
+def autorecovery_with_a_file(secured: Secured) -> None:
+    secured.lose_a_bookie("gone-8")
+    with _autorecovery(secured, "-c", str(secured.conf)):
+        secured.wait_for_recovery("gone-8")
 
 
-def autorecovery_with_a_context(cluster: Cluster) -> None:
-    cluster.lose_a_bookie("gone-9")
-    with _autorecovery(cluster, "-C", "secured"):
-        cluster.wait_for_recovery("gone-9")
+def autorecovery_with_a_context(secured: Secured) -> None:
+    secured.lose_a_bookie("gone-9")
+    with _autorecovery(secured, "-C", "secured"):
+        secured.wait_for_recovery("gone-9")
 
 
-def autorecovery_in_a_bookie(cluster: Cluster) -> None:
-    cluster.lose_a_bookie("gone-10")
-    bookie = cluster.bookie("left-3", ["autoRecoveryDaemonEnabled=true"])
+def autorecovery_in_a_bookie(secured: Secured) -> None:
+    secured.lose_a_bookie("gone-10")
+    bookie = secured.add_bookie("left-3", ["autoRecoveryDaemonEnabled=true"])
     bookie.start()
     try:
-        cluster.wait_for_recovery("gone-10")
+        secured.wait_for_recovery("gone-10")
     finally:
         bookie.stop()
 
 
-def bookie_with_a_new_disk(cluster: Cluster) -> None:
+def bookie_with_a_new_disk(secured: Secured) -> None:
     """The bookie's own client copies the lost entries back."""
-    library(cluster)
-    bookie = cluster.bookies[_RIGHT]
+    library(secured)
+    bookie = secured.cluster[_RIGHT]
     bookie.stop()
     shutil.rmtree(bookie.directory)
     bookie.arguments.append("--accept-empty")
     bookie.start()
-    words = ["-C", "secured", "ledger", "verify", str(max(cluster.ledgers()))]
+    words = ["-C", "secured", "ledger", "verify", str(max(secured.ledgers()))]
     eventually(lambda: bkctl(*words).returncode == 0, "the bookie has its entries again", 180)
 
 
@@ -321,10 +320,10 @@ def bookie_with_a_new_disk(cluster: Cluster) -> None:
     ],
 )  # fmt: skip
 def test_it_gets_in_and_keeps_replicas_in_two_racks(
-    cluster: Cluster, entry_point: Callable[[Cluster], None]
+    secured: Secured, entry_point: Callable[[Secured], None]
 ) -> None:
-    before = cluster.ledgers().keys()
-    entry_point(cluster)
-    ensembles = [each.last_segment.ensemble for i, each in cluster.ledgers().items() if i not in before]
+    before = secured.ledgers().keys()
+    entry_point(secured)
+    ensembles = [each.last_segment.ensemble for i, each in secured.ledgers().items() if i not in before]
     assert ensembles
     assert [ensemble for ensemble in ensembles if _RIGHT not in ensemble] == []

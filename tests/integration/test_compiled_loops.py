@@ -2,12 +2,12 @@
 
 import asyncio
 import json
-from pathlib import Path
 
 import pytest
 
 from bkctl.client.bookkeeper import BookKeeper
-from tests.support.bookie_process import BookieProcess, bkctl
+from tests.support.bookie_process import bkctl
+from tests.support.cluster import Cluster
 
 pytestmark = pytest.mark.long
 
@@ -31,24 +31,17 @@ async def write(uri: str) -> list[str]:
         return [str(ledger.ledger_id) for ledger in ledgers]
 
 
-def test_both_forms_store_the_same_and_take_over_from_each_other(tmp_path: Path) -> None:
-    uri = f"sqlite://{tmp_path}/metadata.db"
-    assert bkctl("cluster", "init", "-u", uri).returncode == 0
-    bookies = [BookieProcess(uri, tmp_path / name, name) for name in ("first", "second")]
+def test_both_forms_store_the_same_and_take_over_from_each_other(empty_cluster: Cluster, uri: str) -> None:
+    bookies = [empty_cluster.add(name) for name in ("first", "second")]
     ledger_ids: list[str] = []
-    try:
-        for prefixes in ((IN_PYTHON, ()), ((), IN_PYTHON)):
-            for bookie, prefix in zip(bookies, prefixes, strict=True):
-                if bookie.process is not None:
-                    bookie.kill()
-                bookie.prefix = prefix
-                bookie.start()
-            ledger_ids += asyncio.run(write(uri))
-        checked = bkctl("-u", uri, "ledger", "verify", "--summary", "-o", "json", *ledger_ids)
-        assert checked.returncode == 0, checked.stdout.decode() + checked.stderr.decode()
-    finally:
-        for bookie in bookies:
+    for prefixes in ((IN_PYTHON, ()), ((), IN_PYTHON)):
+        for bookie, prefix in zip(bookies, prefixes, strict=True):
             if bookie.process is not None:
                 bookie.kill()
+            bookie.prefix = prefix
+            bookie.start()
+        ledger_ids += asyncio.run(write(uri))
+    checked = bkctl("-u", uri, "ledger", "verify", "--summary", "-o", "json", *ledger_ids)
+    assert checked.returncode == 0, checked.stdout.decode() + checked.stderr.decode()
     copies = sum(row["copies"] for row in json.loads(checked.stdout)["items"])
     assert copies == 2 * 2 * LEDGERS * ENTRIES

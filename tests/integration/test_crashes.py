@@ -14,7 +14,8 @@ import pytest
 
 from bkctl.client.bookkeeper import BookKeeper
 from bkctl.errors import BkctlError
-from tests.support.bookie_process import BookieProcess, bookies
+from tests.support.bookie_process import BookieProcess
+from tests.support.cluster import Cluster
 from tests.support.zookeeper_server import ZooKeeperServer
 
 ROUNDS = int(os.environ.get("BKCTL_CRASH_ROUNDS", "3"))
@@ -87,7 +88,7 @@ async def one_round(
 
 def test_no_acknowledged_entry_is_lost_when_all_bookies_are_killed(tmp_path: Path) -> None:
     uri = f"sqlite://{tmp_path}/metadata.db"
-    with bookies(uri, tmp_path, 3) as running:
+    with Cluster(tmp_path, 3, uri=uri) as running:
         acked = [asyncio.run(one_round(uri, seed, running, lambda: None)) for seed in range(ROUNDS)]
     print(f"{ROUNDS} rounds, acknowledged entries per round: {acked}")
     assert any(acked), "nothing was acknowledged, so nothing was shown"
@@ -103,7 +104,7 @@ def test_nor_when_zookeeper_is_restarted_in_between(
         zookeeper_server.kill()
         zookeeper_server.start()
 
-    with bookies(uri, tmp_path, 3, settings=["zkTimeout=4000"]) as running:
+    with Cluster(tmp_path, 3, settings=["zkTimeout=4000"], uri=uri) as running:
         acked = [asyncio.run(one_round(uri, seed, running, restart)) for seed in range(ROUNDS)]
     print(f"{ROUNDS} rounds, acknowledged entries per round: {acked}")
     assert any(acked), "nothing was acknowledged, so nothing was shown"

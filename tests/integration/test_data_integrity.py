@@ -16,7 +16,8 @@ from bkctl.formats.entry import Digester
 from bkctl.formats.index import STORAGE_FLAGS_KEY, unpack_ledger_data, unpack_ledger_key, unpack_storage_flags
 from bkctl.storage.index import open_ledgers_offline
 from bkctl.types import BookieId, DigestType, EntryId, LedgerId
-from tests.support.bookie_process import BookieProcess, bookies, numbered
+from tests.support.bookie_process import BookieProcess, numbered
+from tests.support.cluster import Cluster
 from tests.support.polling import eventually
 
 pytestmark = pytest.mark.long
@@ -129,12 +130,10 @@ def test_what_a_bookie_lost_comes_back(tmp_path: Path, lost: Callable[[BookiePro
     """F32: the start is rejected, then the data is unknown, then restored. A recovery truncates nothing."""
     uri = f"sqlite://{tmp_path}/metadata.db"
     never_flushes = ["flushInterval=600000"]
-    victim = BookieProcess(uri, tmp_path / "victim", VICTIM, never_flushes, ledgers=2)
-    peers = [BookieProcess(uri, tmp_path / name, name) for name in ("bookie-2", "bookie-3")]
-    with bookies(uri, tmp_path, 0) as running:
-        running += [victim, *peers]
-        for bookie in running:
-            bookie.start()
+    with Cluster(tmp_path, uri=uri) as running:
+        victim = running.add(VICTIM, never_flushes, ledgers=2)
+        peers = [running.add(name) for name in ("bookie-2", "bookie-3")]
+        running.start()
         closed, unclosed = asyncio.run(write(uri))
         ledgers = [*closed, unclosed]
         before = asyncio.run(copies(uri, ledgers))
@@ -185,7 +184,7 @@ def test_bookies_formatted_at_their_address_stop_a_writer_of_the_past(
     """The writer has not noticed that its ledger was closed, and the bookies have lost the fence (F33)."""
     uri = f"sqlite://{tmp_path}/metadata.db"
 
-    async def scenario(running: list[BookieProcess]) -> None:
+    async def scenario(running: Cluster) -> None:
         async with await BookKeeper.connect(uri) as past, await BookKeeper.connect(uri) as present:
             # All three acknowledge each add, so the writer has nothing in flight when they are formatted.
             writer: LedgerWriter = await past.create_ledger(ack_quorum_size=3)
@@ -205,5 +204,5 @@ def test_bookies_formatted_at_their_address_stop_a_writer_of_the_past(
             with pytest.raises(LedgerFencedError):
                 await writer.add(b"of the past")
 
-    with bookies(uri, tmp_path, 3, [f"bkctl.checkFirstAdds={str(checked).lower()}"]) as running:
+    with Cluster(tmp_path, 3, [f"bkctl.checkFirstAdds={str(checked).lower()}"], uri=uri) as running:
         asyncio.run(scenario(running))

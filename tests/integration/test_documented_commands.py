@@ -34,7 +34,7 @@ import pytest
 from bkctl.__main__ import main
 from bkctl.config.bookie import load_bookie_settings
 from bkctl.metadata.store import MetadataStore
-from tests.support.bookie_process import BookieProcess
+from tests.support.cluster import Cluster
 from tests.support.command_line import COMMAND_TIMEOUT_S
 from tests.support.command_syntax import commands_in, parse
 from tests.support.forking.process import path_with_bkctl
@@ -119,10 +119,12 @@ class Machines:
         self.directory = directory
         self.uri = f"sqlite://{directory}/metadata.db"
         self.metrics = f"127.0.0.1:{free_port()}"
-        self._bookies = [self._bookie(name) for name in ("b1", "b2", "b3")]
-        self.b1 = self._bookies[0]
+        self.cluster = Cluster(directory, uri=self.uri)
+        for name in ("b1", "b2", "b3"):
+            self.cluster.add(name, conf=self._write_conf(name))
+        self.b1 = self.cluster["b1"]
 
-    def _bookie(self, name: str) -> BookieProcess:
+    def _write_conf(self, name: str) -> Path:
         conf = self.directory / ("bk_server.conf" if name == "b1" else f"{name}.conf")
         text = (
             SAMPLE.read_text()
@@ -137,9 +139,7 @@ class Machines:
         conf.write_text(
             f"{text}bookieId={name}:3181\nallowLoopback=true\nprometheusStatsHttpAddress=127.0.0.1\n"
         )
-        bookie = BookieProcess(self.uri, self.directory / name, name)
-        bookie.arguments = ["-c", str(conf)]
-        return bookie
+        return conf
 
     def here(self, text: str) -> str:
         """Replace the names and paths in a command with those of this test."""
@@ -154,18 +154,6 @@ class Machines:
         for name, own in names.items():
             text = text.replace(name, own)
         return text
-
-    def start(self) -> None:
-        assert main(["cluster", "init", "-u", self.uri]) == 0
-        for bookie in self._bookies:
-            bookie.start(wait=False)
-        for bookie in self._bookies:
-            bookie.wait_ready()
-
-    def end(self) -> None:
-        for bookie in self._bookies:
-            if bookie.process is not None:
-                bookie.kill()
 
     def replace_disk(self) -> None:
         """Delete the data of `b1`, and start it once with --accept-empty."""
@@ -205,14 +193,13 @@ def machines(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Machines]:
         patch.setenv("PATH", path_with_bkctl())
         patch.chdir(machines.directory)
         try:
-            machines.start()
-            assert main(["context", "add", "machines", machines.uri]) == 0
-            patience = f"readEntryTimeoutSec={COMMAND_TIMEOUT_S:.0f}"  # tolerates a busy machine
-            assert main(["context", "set", "machines", patience]) == 0
-            asyncio.run(add_topic(machines.uri))
-            yield machines
+            with machines.cluster:
+                assert main(["context", "add", "machines", machines.uri]) == 0
+                patience = f"readEntryTimeoutSec={COMMAND_TIMEOUT_S:.0f}"  # tolerates a busy machine
+                assert main(["context", "set", "machines", patience]) == 0
+                asyncio.run(add_topic(machines.uri))
+                yield machines
         finally:
-            machines.end()
             if (machines.directory / "cluster").exists():  # the README's commands failed midway
                 main(["cluster", "down", "--dir", str(machines.directory / "cluster")])
 

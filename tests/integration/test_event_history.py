@@ -5,7 +5,7 @@ import urllib.request
 import pytest
 
 from bkctl.operations import BlockingBookKeeperAdmin
-from tests.support.bookie_process import bookies, numbered
+from tests.support.bookie_process import numbered
 from tests.support.command_line import interrupted
 from tests.support.polling import eventually
 
@@ -14,11 +14,10 @@ pytestmark = pytest.mark.long
 HTTP = ("httpServerEnabled=true", "httpServerHost=127.0.0.1", "httpServerPort=0")
 
 
-def test_incidents_and_operations_are_recorded_once_and_in_order(bkctl, uri, tmp_path):
-    with (
-        bookies(uri, tmp_path, 2, HTTP, first_ledgers=2) as (one, two),
-        BlockingBookKeeperAdmin(uri) as admin,
-    ):
+def test_incidents_and_operations_are_recorded_once_and_in_order(bkctl, uri, empty_cluster):
+    one, two = empty_cluster.add(settings=HTTP, ledgers=2), empty_cluster.add(settings=HTTP)
+    empty_cluster.start()
+    with BlockingBookKeeperAdmin(uri) as admin:
 
         def expect(subject, prefix, *suffixes):
             def found():

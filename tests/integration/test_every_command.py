@@ -26,9 +26,9 @@ from tests.integration.every_command import (
     LOCAL,
     RUNNING,
     WITHOUT_JSON,
-    Cluster,
-    cluster,
+    Samples,
     run,
+    samples,
     shape_of,
 )
 from tests.support.command_line import CommandLine, has_begun, interrupted
@@ -66,13 +66,13 @@ VERDICTS_WITHOUT_STORE = {  # these report an unreachable store as their result
 
 
 @pytest.fixture(scope="module")
-def made(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+def made(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Samples]:
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("XDG_CONFIG_HOME", str(tmp_path_factory.mktemp("config")))
         patch.setenv("XDG_STATE_HOME", str(tmp_path_factory.mktemp("state")))
         for name in ("BKCTL_METADATA_URI", "BKCTL_CONTEXT", "BOOKIE_CONF"):
             patch.delenv(name, raising=False)
-        with cluster(tmp_path_factory.mktemp("cluster")) as made:
+        with samples(tmp_path_factory.mktemp("cluster")) as made:
             yield made
 
 
@@ -84,7 +84,7 @@ def test_every_command_has_a_golden_shape_or_a_reason() -> None:
 
 
 @pytest.mark.parametrize("command", COMMAND_LINES)
-def test_json_has_its_golden_shape(made: Cluster, command: str) -> None:
+def test_json_has_its_golden_shape(made: Samples, command: str) -> None:
     code, out, err = run([*made.command_line(command), "-o", "json"])
     assert code in VERDICTS, err
     document = json.loads(out)
@@ -123,7 +123,7 @@ def on_a_terminal(words: list[str]) -> str:
     [(name, form) for name in COMMAND_LINES for form in ("default", "csv") if not name.startswith("bench")]
     + [(name, form) for name in ("ledger show", "ledger read", "ledger list") for form in ("wide", "yaml")],
 )
-def test_text_of_users_does_not_drive_the_terminal(made: Cluster, command: str, form: str) -> None:
+def test_text_of_users_does_not_drive_the_terminal(made: Samples, command: str, form: str) -> None:
     words = made.command_line(command)
     told = on_a_terminal(words if form == "default" else [*words, "-o", form])
     assert told
@@ -133,7 +133,7 @@ def test_text_of_users_does_not_drive_the_terminal(made: Cluster, command: str, 
 
 
 @pytest.mark.parametrize("command", [name for name in COMMAND_LINES if name != "version"])
-def test_a_closed_pipe_ends_it_silently(made: Cluster, command: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_closed_pipe_ends_it_silently(made: Samples, command: str, monkeypatch: pytest.MonkeyPatch) -> None:
     reading, writing = os.pipe()
     os.close(reading)
     err = io.StringIO()
@@ -158,7 +158,7 @@ def test_an_unknown_option_is_wrong_usage_in_one_line(command: str) -> None:
 @OWN_WORKER
 @pytest.mark.parametrize("command", [name for name in COMMAND_LINES if name not in LOCAL])
 def test_a_store_that_cannot_be_reached_is_reported_in_one_line(
-    made: Cluster, command: str, monkeypatch: pytest.MonkeyPatch
+    made: Samples, command: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Nothing listens at ZooKeeper's address, and the timeout is shortened from 10 s."""
     start_tree = ZooKeeperTree.__init__
@@ -178,7 +178,7 @@ def test_a_store_that_cannot_be_reached_is_reported_in_one_line(
 
 @OWN_WORKER
 @pytest.mark.parametrize("command", ENDLESS)
-def test_ctrl_c_ends_it_with_130_and_no_traceback(made: Cluster, command: str, tmp_path: Path) -> None:
+def test_ctrl_c_ends_it_with_130_and_no_traceback(made: Samples, command: str, tmp_path: Path) -> None:
     words = [made._word(word) for word in ENDLESS[command].split()]
     line = CommandLine.below(tmp_path)
     process = line.start(*command.split(), *words, "-u", made.uri)

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from bkctl.client.bookkeeper import BookKeeper
-from tests.support.bookie_process import bookies
+from tests.support.cluster import Cluster
 from tests.support.zookeeper_server import ZooKeeperServer
 
 pytestmark = pytest.mark.zookeeper
@@ -19,7 +19,7 @@ async def test_a_burst_of_new_ledgers_costs_no_bookie_while_the_store_stalls(
     tmp_path: Path, zookeeper_server: ZooKeeperServer
 ) -> None:
     uri = f"zk+hierarchical://{zookeeper_server.hosts}/{tmp_path.name}"
-    with bookies(uri, tmp_path, 3, [f"zkTimeout={SESSION_MS}"]):
+    with Cluster(tmp_path, 3, [f"zkTimeout={SESSION_MS}"], uri=uri):
         async with await BookKeeper.connect(uri, session_timeout_ms=SESSION_MS) as client:
             ledgers = [await client.create_ledger() for _ in range(COUNT)]
             async with await client.create_ledger(ack_quorum_size=3) as connected:

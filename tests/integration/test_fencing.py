@@ -7,7 +7,7 @@ import pytest
 
 from bkctl.client.bookkeeper import BookKeeper
 from bkctl.errors import LedgerFencedError
-from tests.support.bookie_process import bookies
+from tests.support.cluster import Cluster
 
 
 async def fence_a_busy_writer(uri: str) -> None:
@@ -57,5 +57,5 @@ async def fence_a_busy_writer(uri: str) -> None:
 @pytest.mark.parametrize("repetition", range(3))
 def test_the_old_writer_is_fenced_and_all_readers_see_one_end(tmp_path: Path, repetition: int) -> None:
     uri = f"sqlite://{tmp_path}/metadata.db"
-    with bookies(uri, tmp_path, 3):
+    with Cluster(tmp_path, 3, uri=uri):
         asyncio.run(fence_a_busy_writer(uri))

@@ -8,7 +8,7 @@ import pytest
 
 from bkctl.client import BookKeeper
 from bkctl.streams import Last, LedgerShape, LogNamespace
-from tests.support.bookie_process import bookies
+from tests.support.cluster import Cluster
 from tests.support.command_line import CommandLine
 from tests.support.polling import eventually_async
 
@@ -18,7 +18,7 @@ pytestmark = pytest.mark.fault("F76")
 async def test_followers_open_while_all_bookies_are_down_and_need_only_one(
     uri: str, tmp_path: Path, bkctl: CommandLine, caplog: pytest.LogCaptureFixture
 ) -> None:
-    with bookies(uri, tmp_path, 2) as cluster:
+    with Cluster(tmp_path, 2, uri=uri) as cluster:
         async with (
             await BookKeeper.connect(uri) as client,
             await LogNamespace.open(uri, bind=True, shape=LedgerShape(2, 2, 2)) as logs,

@@ -18,6 +18,7 @@ from bkctl.metadata.migration_target import UNFINISHED_PATH
 from bkctl.metadata.store import MetadataStore
 from bkctl.types import BookieId
 from tests.support.bookie_process import BookieProcess
+from tests.support.cluster import Cluster
 from tests.support.command_line import COMMAND_TIMEOUT_S, CommandLine
 from tests.support.oxia_server import OxiaServer
 from tests.support.polling import eventually_async
@@ -46,10 +47,8 @@ def uri(zookeeper_server) -> str:
 
 @pytest.fixture
 def bookie(uri: str, tmp_path: Path) -> Iterator[BookieProcess]:
-    process = BookieProcess(uri, tmp_path / NAME, NAME, SETTINGS, port=free_port())
-    yield process
-    if process.process is not None:
-        process.kill()
+    with Cluster(tmp_path, uri=uri, initialize=False) as cluster:
+        yield cluster.add(NAME, SETTINGS, port=free_port())
 
 
 async def restart_during_a_failing_migration(

@@ -25,6 +25,7 @@ from bkctl.formats.result_code import ResultCode
 from bkctl.types import EntryId, LedgerId
 from tests.integration.small_disk import SETTINGS, mounted, unmount
 from tests.support.bookie_process import BookieProcess, bkctl
+from tests.support.cluster import Cluster
 from tests.support.polling import eventually_async
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]
@@ -45,21 +46,13 @@ def disk(tmp_path: Path) -> Iterator[Path]:
         yield tmp_path / "disk"
 
 
-@pytest.fixture
-def uri(uri: str) -> str:
-    assert bkctl("cluster", "init", "-u", uri).returncode == 0
-    return uri
-
-
 @contextlib.contextmanager
-def bookie_on(disk: Path, uri: str, tmp_path: Path) -> Iterator[BookieProcess]:
-    bookie = BookieProcess(uri, disk / "bookie", "bookie-1", SETTINGS, log=tmp_path / "bookie.log")
-    bookie.start()
-    try:
+def bookie_on(disk: Path, uri: str, tmp_path: Path, *arguments: str) -> Iterator[BookieProcess]:
+    with Cluster(tmp_path, settings=SETTINGS, uri=uri) as cluster:
+        bookie = cluster.add(directory=disk / "bookie", log=tmp_path / "bookie.log")
+        bookie.arguments += arguments
+        bookie.start()
         yield bookie
-    finally:
-        if bookie.process is not None:
-            bookie.kill()
 
 
 def usable_bytes(disk: Path) -> int:
@@ -324,32 +317,25 @@ async def test_a_disk_that_is_unmounted_is_not_written_beneath_and_the_other_is_
     """Of two ledger directories one is on a disk that goes, under load."""
     beneath = tmp_path / "second/ledgers/current"  # as the mount point may have it
     beneath.mkdir(parents=True)
-    with mounted(tmp_path / "second"):
-        bookie = BookieProcess(uri, disk / "bookie", "bookie-1", SETTINGS, log=tmp_path / "bookie.log")
-        bookie.arguments += ["-l", str(tmp_path / "second/ledgers")]
-        bookie.start()
-        try:
-            async with await BookKeeper.connect(uri, **PATIENT) as client:
-                written: dict[LedgerId, int] = {}
-                writing = asyncio.create_task(write_until_refused(client, written))
-                async with asyncio.timeout(PATIENCE_S):
-                    while sum(written.values()) < 6 * LEDGER_ENTRIES:  # some in each; neither is full yet
-                        await asyncio.sleep(0.001)
-                unmount(tmp_path / "second")
-                await asyncio.wait_for(writing, PATIENCE_S)
-                assert "second/ledgers goes offline" in bookie.log.read_text()
-                assert await client.metadata.registration.writable() == ["bookie-1"]
-                here = {ledger_id: n for ledger_id, n in written.items() if ledger_id % 2 == 0}
-                assert sum(here.values()) > 0
-                await check(client, here)
-                await asyncio.sleep(1)
-                assert list(beneath.iterdir()) == []
-                assert bookie.process is not None
-                assert bookie.process.poll() is None
-            assert bookie.stop() == 0
-        finally:
-            if bookie.process is not None:
-                bookie.kill()
+    with mounted(tmp_path / "second"), bookie_on(disk, uri, tmp_path, "-l", str(beneath.parent)) as bookie:
+        async with await BookKeeper.connect(uri, **PATIENT) as client:
+            written: dict[LedgerId, int] = {}
+            writing = asyncio.create_task(write_until_refused(client, written))
+            async with asyncio.timeout(PATIENCE_S):
+                while sum(written.values()) < 6 * LEDGER_ENTRIES:  # some in each; neither is full yet
+                    await asyncio.sleep(0.001)
+            unmount(tmp_path / "second")
+            await asyncio.wait_for(writing, PATIENCE_S)
+            assert "second/ledgers goes offline" in bookie.log.read_text()
+            assert await client.metadata.registration.writable() == ["bookie-1"]
+            here = {ledger_id: n for ledger_id, n in written.items() if ledger_id % 2 == 0}
+            assert sum(here.values()) > 0
+            await check(client, here)
+            await asyncio.sleep(1)
+            assert list(beneath.iterdir()) == []
+            assert bookie.process is not None
+            assert bookie.process.poll() is None
+        assert bookie.stop() == 0
     assert "Traceback" not in bookie.log.read_text()
 
 

@@ -8,7 +8,8 @@ import pytest
 
 from bkctl.client.bookkeeper import BookKeeper
 from bkctl.client.writer import LedgerWriter
-from tests.support.bookie_process import BookieProcess, bookies
+from tests.support.bookie_process import BookieProcess
+from tests.support.cluster import Cluster
 from tests.support.polling import eventually, eventually_async
 from tests.support.replicas import replicas_by_ledger
 
@@ -46,7 +47,7 @@ async def replicas_after_close(uri: str, slow: BookieProcess) -> dict[str, int]:
 
 def test_a_closed_ledger_has_every_replica_although_a_bookie_was_slow(tmp_path: Path) -> None:
     uri = f"sqlite://{tmp_path}/metadata.db"
-    with bookies(uri, tmp_path, 3) as running:
+    with Cluster(tmp_path, 3, uri=uri) as running:
         counts = asyncio.run(replicas_after_close(uri, running[1]))
         assert set(counts.values()) == {COUNT}, counts
 
@@ -70,7 +71,7 @@ async def replicas_after_outage(uri: str, away: BookieProcess) -> dict[str, int]
 
 def test_a_bookie_that_stalled_gets_what_it_missed(tmp_path: Path) -> None:
     uri = f"sqlite://{tmp_path}/metadata.db"
-    with bookies(uri, tmp_path, 3) as running:
+    with Cluster(tmp_path, 3, uri=uri) as running:
         counts = asyncio.run(replicas_after_outage(uri, running[1]))
         assert set(counts.values()) == {300}, counts
 
@@ -92,7 +93,7 @@ async def replicas_after_restart(uri: str, killed: BookieProcess) -> dict[str, i
 
 def test_a_bookie_that_was_killed_and_restarted_gets_what_it_missed(tmp_path: Path) -> None:
     uri = f"sqlite://{tmp_path}/metadata.db"
-    with bookies(uri, tmp_path, 5) as running:
+    with Cluster(tmp_path, 5, uri=uri) as running:
         counts = asyncio.run(replicas_after_restart(uri, running[1]))
         assert set(counts.values()) == {300}, counts
 
@@ -116,7 +117,7 @@ async def write_short_ledgers(uri: str, slow: BookieProcess) -> list[int]:
 def test_a_ledger_closed_right_after_its_first_entry_has_every_replica(tmp_path: Path) -> None:
     """The slow bookie learns from the metadata store that the ledger is closed, and stores its entry."""
     uri = f"sqlite://{tmp_path}/metadata.db"
-    with bookies(uri, tmp_path, 3) as running:
+    with Cluster(tmp_path, 3, uri=uri) as running:
         names = [bookie.name for bookie in running]
         written = asyncio.run(write_short_ledgers(uri, running[1]))
         whole = dict.fromkeys(written, 3)

@@ -13,7 +13,8 @@ from bkctl.client.bookkeeper import BookKeeper
 from bkctl.client.writer import LedgerWriter
 from bkctl.errors import BkctlError, LedgerFencedError, NoSuchLedgerError
 from bkctl.types import LedgerId
-from tests.support.bookie_process import BookieProcess, bkctl, bookies
+from tests.support.bookie_process import BookieProcess, bkctl
+from tests.support.cluster import Cluster
 from tests.support.polling import eventually
 
 pytestmark = pytest.mark.timeout(600)
@@ -74,7 +75,7 @@ async def check(uri: str, ledger_ids: dict[int, LedgerId]) -> None:
 def test_space_comes_back_and_live_entries_stay_under_kills(tmp_path: Path) -> None:
     uri = f"sqlite://{tmp_path}/metadata.db"
     rng = random.Random(3)
-    with bookies(uri, tmp_path, 3, SETTINGS) as running:
+    with Cluster(tmp_path, 3, SETTINGS, uri=uri) as running:
         ledger_ids = asyncio.run(write(uri))
         eventually(lambda: min(map(stored_bytes, running)) > 1_400_000, "everything is flushed")
         before = [stored_bytes(bookie) for bookie in running]
@@ -108,14 +109,14 @@ def test_space_comes_back_and_live_entries_stay_under_kills(tmp_path: Path) -> N
         assert_no_trouble(running)
 
 
-def assert_no_trouble(running: list[BookieProcess]) -> None:
+def assert_no_trouble(running: Cluster) -> None:
     for bookie in running:
         log = bookie.log.read_text()
         assert "damaged" not in log, log[-2000:]
         assert "Traceback" not in log, log[-2000:]
 
 
-async def fenced_and_deleted(uri: str, running: list[BookieProcess]) -> None:
+async def fenced_and_deleted(uri: str, running: Cluster) -> None:
     async with await BookKeeper.connect(uri) as old, await BookKeeper.connect(uri) as new:
         ledger: LedgerWriter = await old.create_ledger()
         await ledger.add(b"first")
@@ -138,5 +139,5 @@ async def fenced_and_deleted(uri: str, running: list[BookieProcess]) -> None:
 
 def test_a_late_add_of_the_old_writer_is_refused_after_the_collection(tmp_path: Path) -> None:
     uri = f"sqlite://{tmp_path}/metadata.db"
-    with bookies(uri, tmp_path, 3, SETTINGS) as running:
+    with Cluster(tmp_path, 3, SETTINGS, uri=uri) as running:
         asyncio.run(fenced_and_deleted(uri, running))

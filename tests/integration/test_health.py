@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from tests.support.bookie_process import BookieProcess
+from tests.support.cluster import Cluster
 from tests.support.command_line import COMMAND_TIMEOUT_S, CommandLine, interrupted
 from tests.support.polling import eventually
 
@@ -43,7 +43,7 @@ class Events:
 
 
 def test_a_killed_bookie_makes_health_10_and_is_awaited(
-    bkctl: CommandLine, uri: str, cluster: list[BookieProcess], tmp_path: Path
+    bkctl: CommandLine, uri: str, cluster: Cluster, tmp_path: Path
 ) -> None:
     eventually(lambda: health(bkctl, uri) == (0, {}), "all is well")
     events = Events(bkctl, uri, tmp_path / "events.jsonl")
@@ -78,7 +78,7 @@ def test_a_killed_bookie_makes_health_10_and_is_awaited(
     assert interrupted(events.process)[0] == 130
 
 
-def test_waiting_in_vain_ends_with_124(bkctl: CommandLine, uri: str, cluster: list[BookieProcess]) -> None:
+def test_waiting_in_vain_ends_with_124(bkctl: CommandLine, uri: str, cluster: Cluster) -> None:
     cluster[0].kill()
     for timeout_s in ("2", "10", "50"):  # on a slow machine, the first poll may outlast a short timeout
         result = bkctl.run("cluster", "wait-healthy", "-u", uri, "--timeout", timeout_s, "-o", "json")
@@ -89,7 +89,7 @@ def test_waiting_in_vain_ends_with_124(bkctl: CommandLine, uri: str, cluster: li
 
 
 def test_a_bookie_that_is_held_still_is_unreachable_within_the_timeout(
-    bkctl: CommandLine, uri: str, cluster: list[BookieProcess]
+    bkctl: CommandLine, uri: str, cluster: Cluster
 ) -> None:
     cluster[0].signal(signal.SIGSTOP)
     try:
@@ -101,7 +101,7 @@ def test_a_bookie_that_is_held_still_is_unreachable_within_the_timeout(
 
 
 def test_a_closed_pipe_ends_the_event_stream_even_if_nothing_happens(
-    bkctl: CommandLine, uri: str, cluster: list[BookieProcess]
+    bkctl: CommandLine, uri: str, cluster: Cluster
 ) -> None:
     process = bkctl.start("events", "--follow", "--since", "1h", "--refresh", "0.5", "-u", uri)
     assert process.stdout is not None
@@ -110,7 +110,7 @@ def test_a_closed_pipe_ends_the_event_stream_even_if_nothing_happens(
     assert process.wait(COMMAND_TIMEOUT_S) == 141
 
 
-def test_status_is_watched_until_ctrl_c(bkctl: CommandLine, uri: str, cluster: list[BookieProcess]) -> None:
+def test_status_is_watched_until_ctrl_c(bkctl: CommandLine, uri: str, cluster: Cluster) -> None:
     process = bkctl.start("cluster", "status", "-w", "--refresh", "0.5", "-u", uri)
     assert process.stdout is not None
     lines = iter(process.stdout.readline, b"")

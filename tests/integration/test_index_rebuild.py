@@ -7,7 +7,8 @@ from typing import Any
 
 import pytest
 
-from tests.support.bookie_process import BookieProcess, bkctl, bookies
+from tests.support.bookie_process import BookieProcess, bkctl
+from tests.support.cluster import Cluster
 from tests.support.polling import eventually
 
 pytestmark = pytest.mark.long
@@ -50,7 +51,7 @@ def served(uri: str, ledgers: list[str]) -> None:
 @pytest.mark.parametrize("lost", ["nothing", "both"])
 def test_a_killed_bookie_serves_everything_after_a_rebuild(tmp_path: Path, lost: str) -> None:
     uri = f"sqlite://{tmp_path}/metadata.db"
-    with bookies(uri, tmp_path, 1, SETTINGS) as (bookie,):
+    with Cluster(tmp_path, 1, SETTINGS, uri=uri) as (bookie,):
         ledgers = [written(uri, 0)]
         here = place(bookie, journal=False)
         eventually(lambda: items("index", "stats", *here)[0]["entries"] >= LINES, "the entries are flushed")
@@ -82,7 +83,7 @@ def test_a_killed_bookie_serves_everything_after_a_rebuild(tmp_path: Path, lost:
 
 def test_a_bookie_starts_behind_what_was_replayed_without_it(tmp_path: Path) -> None:
     uri = f"sqlite://{tmp_path}/metadata.db"
-    with bookies(uri, tmp_path, 1, ("flushInterval=3600000",)) as (bookie,):
+    with Cluster(tmp_path, 1, ("flushInterval=3600000",), uri=uri) as (bookie,):
         ledgers = [written(uri, 0), written(uri, 1)]
         bookie.kill()
         [row] = items("journal", "replay", *place(bookie), "--yes")

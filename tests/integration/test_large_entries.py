@@ -5,7 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.bookie_process import bkctl, bookies
+from tests.support.bookie_process import bkctl
+from tests.support.cluster import Cluster
 
 pytestmark = pytest.mark.long
 
@@ -17,7 +18,7 @@ def test_entries_as_large_as_the_bookies_allow_are_written_read_and_recovered(tm
     large = tmp_path / "large"
     large.write_bytes(b"large" * 1_200_000)
     sizes = ["-E", "2", "-w", "2", "-a", "2"]
-    with bookies(uri, tmp_path, 2, [f"nettyMaxFrameSizeBytes={FRAME_BYTES}"]):
+    with Cluster(tmp_path, 2, [f"nettyMaxFrameSizeBytes={FRAME_BYTES}"], uri=uri):
         files = ["--entry-per", "file", str(large), str(large), *sizes, "-u", uri]
         refused = bkctl("ledger", "write", *files)
         assert (refused.returncode, b"--frame-bytes" in refused.stderr) == (2, True)

@@ -10,7 +10,8 @@ from typing import Any
 
 import pytest
 
-from tests.support.bookie_process import bkctl, bookies
+from tests.support.bookie_process import bkctl
+from tests.support.cluster import Cluster
 
 pytestmark = pytest.mark.long
 
@@ -25,7 +26,7 @@ def rows(*words: str, stdin: bytes = b"", code: int = 0) -> list[dict[str, Any]]
 def test_ledgers_are_deleted_and_come_back_whole_though_the_import_was_interrupted(tmp_path: Path) -> None:
     uri, file = f"sqlite://{tmp_path}/metadata.db", tmp_path / "ledgers.tar"
     lines = b"".join(b"line %d\n" % n for n in range(25_000))
-    with bookies(uri, tmp_path, 2):
+    with Cluster(tmp_path, 2, uri=uri):
         [written] = rows("ledger", "write", "-u", uri, "--meta", "owner=me", stdin=lines)
         [open_one] = rows("ledger", "create", "-u", uri, "--digest", "mac")
         ids = [str(row["ledger_id"]) for row in (written, open_one)]

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from bkctl.operations import BookKeeperAdmin
-from tests.support.bookie_process import bookies
+from tests.support.cluster import Cluster
 from tests.support.command_line import said
 
 TOP = Path(__file__).parents[2]
@@ -40,7 +40,7 @@ SAYS = {
 @pytest.fixture(scope="module")
 def uri(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     directory = tmp_path_factory.mktemp("library")
-    with bookies(f"sqlite://{directory}/metadata.db", directory, 4):
+    with Cluster(directory, 4, uri=f"sqlite://{directory}/metadata.db"):
         yield f"sqlite://{directory}/metadata.db"
 
 

@@ -19,7 +19,7 @@ from bkctl.errors import (
     TooManyRequestsError,
 )
 from bkctl.streams import BlockingLogNamespace, Dlsn, LedgerShape, LogNamespace
-from tests.support.command_line import CommandLine
+from tests.support.cluster import Cluster
 
 TIMEOUT_S = 60
 SHAPE = LedgerShape(1, 1, 1)
@@ -27,10 +27,8 @@ SHAPE = LedgerShape(1, 1, 1)
 
 @pytest.fixture(scope="module")
 def uri(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
-    bkctl = CommandLine.below(tmp_path_factory.mktemp("lifecycle"))
-    assert bkctl.run("cluster", "up", "-d", "-n", "1").returncode == 0
-    yield str(bkctl.items("cluster", "info")[0]["metadata_uri"])
-    assert bkctl.run("cluster", "down").returncode == 0
+    with Cluster(tmp_path_factory.mktemp("lifecycle"), 1) as cluster:
+        yield cluster.uri
 
 
 @pytest.fixture

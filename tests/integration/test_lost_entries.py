@@ -14,7 +14,8 @@ from bkctl.operations.bookies.evacuation import Evacuation, EvacuationOutcome
 from bkctl.types import BookieId, LedgerId
 from tests.integration.every_command import run
 from tests.integration.replication import items
-from tests.support.bookie_process import bkctl, bookies
+from tests.support.bookie_process import bkctl
+from tests.support.cluster import Cluster
 from tests.support.polling import eventually
 from tests.support.replicas import corrupt
 
@@ -81,7 +82,7 @@ def test_a_move_survives_a_deletion_a_garbage_collection_and_an_undo(uri: str, t
             assert settled == [EvacuationOutcome.OK]
             assert parts.fragment_replicator.statistics.written_entries > len(LINES)
 
-    with bookies(uri, tmp_path, 2) as started:
+    with Cluster(tmp_path, 2, uri=uri) as started:
         ledger_id, (source,) = write(uri, 1, 1)
         giver, taker = sorted(started, key=lambda bookie: bookie.name != source)
         asyncio.run(move(ledger_id, source, BookieId(taker.name)))
@@ -90,7 +91,7 @@ def test_a_move_survives_a_deletion_a_garbage_collection_and_an_undo(uri: str, t
 
 
 def test_the_entries_around_a_corrupt_one_get_their_second_replica(uri: str, tmp_path: Path) -> None:
-    with bookies(uri, tmp_path, 3) as started:
+    with Cluster(tmp_path, 3, uri=uri) as started:
         ledger_id, ensemble = write(uri, 2, 2)
         damaged, lost = (next(b for b in started if b.name == name) for name in ensemble)
         corrupt(damaged, b"entry-100-x")
@@ -107,7 +108,7 @@ def test_the_entries_around_a_corrupt_one_get_their_second_replica(uri: str, tmp
 
 
 def test_a_ledger_with_ack_quorum_one_is_closed_after_a_disk_was_replaced(uri: str, tmp_path: Path) -> None:
-    with bookies(uri, tmp_path, 2) as (_, replaced):
+    with Cluster(tmp_path, 2, uri=uri) as (_, replaced):
         ledger_id, _ = write(uri, 2, 1, close=False)
         replaced.kill()
         for name in ("journal", "ledgers"):

@@ -7,7 +7,6 @@ import sys
 import pytest
 
 from bkctl.errors import BookieExitCode
-from tests.support.bookie_process import BookieProcess, bkctl
 from tests.support.polling import eventually
 
 pytestmark = pytest.mark.fault("F73")
@@ -26,19 +25,13 @@ sys.exit(main(sys.argv[1:]))
 PROGRAM = [sys.executable, "-c", WITHOUT_NAME_SERVER]
 
 
-def test_sigterm_ends_the_wait_for_the_own_name(tmp_path):
-    uri = f"sqlite://{tmp_path}/metadata.db"
-    assert bkctl("cluster", "init", "-u", uri).returncode == 0
-    bookie = BookieProcess(uri, tmp_path, "b1", ["bkctl.addressWaitSeconds=3600"], address="pod")
+def test_sigterm_ends_the_wait_for_the_own_name(empty_cluster):
+    bookie = empty_cluster.add("b1", ["bkctl.addressWaitSeconds=3600"], address="pod")
     bookie.program = PROGRAM
     bookie.start(wait=False)
-    with bookie.process as process:
-        try:
-            eventually(lambda: "lookup" in bookie.log.read_text())
-            process.send_signal(signal.SIGTERM)
-            assert process.wait(60) == BookieExitCode.INTERRUPTED
-        finally:
-            process.kill()
+    eventually(lambda: "lookup" in bookie.log.read_text())
+    bookie.signal(signal.SIGTERM)
+    assert bookie.process.wait(60) == BookieExitCode.INTERRUPTED
 
 
 @pytest.mark.parametrize("uri", ["zk://store:2181/ledgers", "oxia://store:6648/default"])

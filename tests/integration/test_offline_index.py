@@ -8,7 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.bookie_process import BookieProcess, bkctl, bookies
+from tests.support.bookie_process import BookieProcess, bkctl
+from tests.support.cluster import Cluster
 from tests.support.polling import eventually
 
 pytestmark = pytest.mark.long
@@ -47,7 +48,7 @@ def writing(uri: str) -> Iterator[None]:
 
 def test_index_of_a_working_bookie_is_sound_and_undisturbed(tmp_path: Path) -> None:
     uri = f"sqlite://{tmp_path}/metadata.db"
-    with bookies(uri, tmp_path, 1, SETTINGS) as (bookie,):
+    with Cluster(tmp_path, 1, SETTINGS, uri=uri) as (bookie,):
         place = ("-l", str(bookie.directory / "ledgers"))
         written(uri, 500)
 
@@ -73,7 +74,7 @@ def test_index_of_a_working_bookie_is_sound_and_undisturbed(tmp_path: Path) -> N
 
 def test_cookie_diff_takes_what_bookie_start_takes(tmp_path: Path) -> None:
     uri = f"sqlite://{tmp_path}/metadata.db"
-    with bookies(uri, tmp_path, 1) as (bookie,):
+    with Cluster(tmp_path, 1, uri=uri) as (bookie,):
         options = [
             "-u", uri, "-p", "0", "--bookie-id", bookie.name, "--advertised-address", "127.0.0.1",
             "--set", "allowLoopback=true", "-j", str(bookie.directory / "journal"),

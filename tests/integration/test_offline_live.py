@@ -7,7 +7,8 @@ from typing import Any
 
 import pytest
 
-from tests.support.bookie_process import bkctl, bookies
+from tests.support.bookie_process import bkctl
+from tests.support.cluster import Cluster
 from tests.support.polling import eventually
 from tests.unit.offline.sample_files import tree_hash
 
@@ -24,7 +25,7 @@ def items(*arguments: str) -> tuple[list[dict[str, Any]], str]:
 def test_a_running_bookie_is_inspected_and_left_alone(tmp_path: Path) -> None:
     uri = f"sqlite://{tmp_path}/metadata.db"
     settings = ["flushInterval=300"]  # ms
-    with bookies(uri, tmp_path, 1, settings) as (bookie,):
+    with Cluster(tmp_path, 1, settings, uri=uri) as (bookie,):
         lines = b"".join(b"entry %d\n" % i for i in range(500))
         assert bkctl("ledger", "write", "-u", uri, "-E", "1", stdin=lines).returncode == 0
         home = bookie.directory
@@ -69,7 +70,7 @@ def test_a_running_bookie_is_inspected_and_left_alone(tmp_path: Path) -> None:
 
 def test_extracted_entries_are_written_to_a_ledger_again(tmp_path: Path) -> None:
     uri = f"sqlite://{tmp_path}/metadata.db"
-    with bookies(uri, tmp_path, 1) as (bookie,):
+    with Cluster(tmp_path, 1, uri=uri) as (bookie,):
         payloads = b"\0\0\0\3a\nb\0\0\0\0\0\0\0\1\xff"
         framing = ["--entry-per", "len"]
         assert bkctl("ledger", "write", "-u", uri, "-E", "1", *framing, stdin=payloads).returncode == 0

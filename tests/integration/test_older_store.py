@@ -14,7 +14,8 @@ import pytest
 from bkctl.client.bookkeeper import BookKeeper
 from bkctl.errors import BookieExitCode
 from bkctl.types import DigestType, LedgerId, LedgerMetadata, Segment
-from tests.support.bookie_process import BookieProcess, bkctl, bookies
+from tests.support.bookie_process import bkctl
+from tests.support.cluster import Cluster
 from tests.support.polling import eventually
 from tests.support.zookeeper_server import ZooKeeperServer
 
@@ -64,7 +65,7 @@ async def create_unchecked(uri: str, ledger_id: int) -> None:
 def test_a_bookie_refuses_an_older_store_until_an_operator_accepts_it(tmp_path: Path, running: bool) -> None:
     store = tmp_path / "metadata.db"
     uri = f"sqlite://{store}"
-    with bookies(uri, tmp_path, 1) as (bookie,):
+    with Cluster(tmp_path, 1, uri=uri) as (bookie,):
         copy_store(store, tmp_path / "older.db")
         lost = [asyncio.run(write(uri, [b"first owner"] * 5, 1)) for _ in range(2)]
         done(uri, "ledger", "delete", str(asyncio.run(write(uri, [b"garbage"], 1))), "--confirm", "1")
@@ -107,7 +108,7 @@ def test_a_running_bookie_stops_when_zookeeper_comes_back_older(tmp_path: Path) 
     with closing(ZooKeeperServer(directory=tmp_path / "zookeeper")) as zookeeper:
         zookeeper.start()
         uri = f"zk://{zookeeper.hosts}/ledgers"
-        with bookies(uri, tmp_path, 1) as (bookie,):
+        with Cluster(tmp_path, 1, uri=uri) as (bookie,):
             shutil.copytree(data, snapshot)
             lost = asyncio.run(write(uri, [b"first owner"], 1))
             done(uri, "ledger", "delete", str(asyncio.run(write(uri, [b"garbage"], 1))), "--confirm", "1")
@@ -137,11 +138,10 @@ async def catch_up(uri: str) -> None:
 def test_a_restored_open_ledger_is_recovered_completely_after_a_replica_has_moved(tmp_path: Path) -> None:
     uri, backup = f"sqlite://{tmp_path}/metadata.db", str(tmp_path / "backup.gz")
     payloads = [b"%d" % number for number in range(20)]
-    with bookies(uri, tmp_path, 2, SETTINGS) as started:
+    with Cluster(tmp_path, 2, SETTINGS, uri=uri) as started:
         slow = started[1]
         ledger_id, empty = asyncio.run(write(uri, payloads, 2)), asyncio.run(write(uri, [], 2))
-        started.append(BookieProcess(uri, tmp_path / "bookie-3", "bookie-3", SETTINGS))
-        started[2].start()
+        started.add("bookie-3").start()
         done(uri, "metadata", "backup", backup)
         done(uri, "bookie", "recover", "bookie-1", "--grace", "0s", "--yes")
         assert done(uri, "gc", "run", "bookie-1", "--wait")["items"][0]["deleted_ledgers"] >= 1

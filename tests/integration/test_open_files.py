@@ -4,12 +4,12 @@ import json
 import socket
 import time
 from contextlib import ExitStack
-from pathlib import Path
 
 import pytest
 
 from bkctl.client.blocking import BlockingBookKeeper
-from tests.support.bookie_process import BookieProcess, bkctl
+from tests.support.bookie_process import bkctl
+from tests.support.cluster import Cluster
 from tests.support.polling import eventually
 
 pytestmark = pytest.mark.long
@@ -32,15 +32,12 @@ def _still_open(client: socket.socket) -> bool:
     ("limits", "endpoints"),
     [("100:4000", ["bookie"]), ("200:200", ["bookie"]), ("200:200", ["admin", "httpserver"])],
 )
-def test_idle_clients_leave_a_bookie_its_files(tmp_path: Path, limits: str, endpoints: list[str]) -> None:
-    uri = f"sqlite://{tmp_path / 'metadata.db'}"
-    assert bkctl("cluster", "init", "-u", uri).returncode == 0
-    bookie = BookieProcess(
-        uri, tmp_path / "bookie", "bookie-1", SETTINGS, prefix=["prlimit", f"--nofile={limits}"]
-    )
+def test_idle_clients_leave_a_bookie_its_files(
+    empty_cluster: Cluster, uri: str, limits: str, endpoints: list[str]
+) -> None:
+    bookie = empty_cluster.add("bookie-1", SETTINGS, prefix=["prlimit", f"--nofile={limits}"])
     bookie.start()
     with ExitStack() as clients:
-        clients.callback(lambda: bookie.process is not None and bookie.kill())
         shown = json.loads(bkctl("bookie", "show", "bookie-1", "-u", uri, "-o", "json").stdout)
         ports = {each["id"]: each["port"] for each in shown["items"][0]["endpoints"]}
         writer = clients.enter_context(BlockingBookKeeper(uri)).create_ledger(

@@ -1,12 +1,12 @@
 """Sequences of commands that combine features, with real bookies."""
 
-from tests.support.bookie_process import bookies
+from tests.support.cluster import Cluster
 from tests.support.polling import eventually
 
 
 def test_a_new_ledger_does_not_inherit_the_entries_of_a_deleted_one_with_its_id(bkctl, tmp_path):
     on = ["-u", uri := f"sqlite://{tmp_path}/metadata.db"]
-    with bookies(uri, tmp_path, 1):
+    with Cluster(tmp_path, 1, uri=uri):
         bkctl.items("ledger", "write", "--id", "7", *on, stdin=b"old 0\nold 1\nold 2\n")
         bkctl.items("ledger", "delete", "7", "--confirm", "1", *on)
         for command in ["create"], ["write", "--keep-open"]:
@@ -27,7 +27,7 @@ def test_a_new_ledger_does_not_inherit_the_entries_of_a_deleted_one_with_its_id(
 
 def test_the_writer_of_a_deleted_ledger_cannot_overwrite_a_new_one_with_its_id(bkctl, tmp_path):
     on = ["-u", uri := f"sqlite://{tmp_path}/metadata.db"]
-    with bookies(uri, tmp_path, 1):
+    with Cluster(tmp_path, 1, uri=uri):
         old = bkctl.start("ledger", "write", *on)  # it holds version 0 of ledger 0, and closes it at the end
         eventually(lambda: bkctl.run("ledger", "show", "0", *on).returncode == 0, "the ledger exists")
         bkctl.items("ledger", "delete", "0", "--confirm", "1", *on)
@@ -40,7 +40,7 @@ def test_the_writer_of_a_deleted_ledger_cannot_overwrite_a_new_one_with_its_id(b
 def test_a_stream_survives_a_move_garbage_collection_and_a_lost_bookie_under_its_writer(bkctl, tmp_path):
     on = ["-u", uri := f"sqlite://{tmp_path}/metadata.db"]
     quorums = ["--ensemble", "2", "--write-quorum", "2", "--ack-quorum", "2"]
-    with bookies(uri, tmp_path, 4, ["gcOverreplicatedLedgerWaitTime=1"]) as running:
+    with Cluster(tmp_path, 4, ["gcOverreplicatedLedgerWaitTime=1"], uri=uri) as running:
         by_name = {bookie.name: bookie for bookie in running}
 
         def records():

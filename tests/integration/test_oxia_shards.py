@@ -4,7 +4,8 @@ import pytest
 
 from bkctl.client import BlockingBookKeeper
 from bkctl.errors import BookieExitCode
-from tests.support.bookie_process import bkctl, bookies
+from tests.support.bookie_process import bkctl
+from tests.support.cluster import Cluster
 from tests.support.oxia_server import OxiaServer
 from tests.support.polling import eventually
 
@@ -53,7 +54,7 @@ def server():
 
 @pytest.fixture
 def bookie(server, tmp_path):
-    with bookies(server.uri(), tmp_path, 1, ["gcWaitTime=200", "zkTimeout=30000"]) as (started,):
+    with Cluster(tmp_path, 1, ["gcWaitTime=200", "zkTimeout=30000"], uri=server.uri()) as (started,):
         yield started
 
 

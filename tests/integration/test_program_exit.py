@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.support.bookie_process import bookies
+from tests.support.cluster import Cluster
 
 pytestmark = pytest.mark.fault("F77")
 
@@ -63,8 +63,8 @@ def refuse_threads():
 @pytest.fixture(scope="module")
 def uri(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     directory = tmp_path_factory.mktemp("exit")
-    with bookies(uri := f"sqlite://{directory}/metadata.db", directory, 1):
-        yield uri
+    with Cluster(directory, 1) as cluster:
+        yield cluster.uri
 
 
 def _run(uri: str, program: str) -> None:

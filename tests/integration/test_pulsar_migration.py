@@ -15,6 +15,7 @@ from bkctl.formats.ledger_path import ManagerType, ledger_path
 from bkctl.metadata.api import ANY_VERSION
 from bkctl.types import BookieId
 from tests.support.bookie_process import BookieProcess
+from tests.support.cluster import Cluster
 from tests.support.command_line import COMMAND_TIMEOUT_S, CommandLine
 from tests.support.polling import eventually_async
 from tests.support.pulsar_migration import PARTICIPANTS, TARGET, cluster_at, uri
@@ -28,10 +29,8 @@ ONE_REPLICA = {"ensemble_size": 1, "write_quorum_size": 1, "ack_quorum_size": 1}
 
 @pytest.fixture
 def bookie(uri: str, tmp_path: Path) -> Iterator[BookieProcess]:
-    process = BookieProcess(uri, tmp_path / NAME, NAME, ["gcWaitTime=200", "zkTimeout=40000"])
-    yield process
-    if process.process is not None:
-        process.kill()
+    with Cluster(tmp_path, uri=uri, initialize=False) as cluster:
+        yield cluster.add(NAME, ["gcWaitTime=200", "zkTimeout=40000"])
 
 
 async def health(bkctl: CommandLine, uri: str) -> dict[str, Any]:

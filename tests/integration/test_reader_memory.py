@@ -10,7 +10,7 @@ import pytest
 
 from bkctl.client import BookKeeper
 from bkctl.streams import LedgerShape, LogNamespace
-from tests.support.bookie_process import bookies
+from tests.support.cluster import Cluster
 from tests.support.command_line import CommandLine
 
 pytestmark = [pytest.mark.fault("F75"), pytest.mark.long, pytest.mark.xdist_group("reader memory")]
@@ -130,7 +130,8 @@ async def _fill(uri: str) -> None:
 @pytest.fixture(scope="module")
 def uri(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     directory = tmp_path_factory.mktemp("memory")
-    with bookies(uri := f"sqlite://{directory}/metadata.db", directory, 2):
+    with Cluster(directory, 2) as cluster:
+        uri = cluster.uri
         asyncio.run(_fill(uri))
         yield uri
 

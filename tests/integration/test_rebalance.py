@@ -3,16 +3,13 @@
 import asyncio
 import subprocess
 import sys
-from collections.abc import Iterator
-from contextlib import ExitStack
-from pathlib import Path
 
 import pytest
 
 from bkctl.client.bookkeeper import BookKeeper
 from tests.integration.replication import assert_fully_replicated, count_ledgers_on, items
 from tests.integration.small_disk import SETTINGS, mounted
-from tests.support.bookie_process import BookieProcess, bkctl
+from tests.support.cluster import Cluster
 from tests.support.polling import eventually
 
 pytestmark = pytest.mark.long
@@ -21,23 +18,13 @@ LEDGERS, ENTRIES, ENTRY_BYTES = 36, 16, 65_536
 
 
 @pytest.fixture
-def uri(uri: str) -> str:
-    assert bkctl("cluster", "init", "-u", uri).returncode == 0
-    return uri
-
-
-@pytest.fixture
-def cluster(uri: str, tmp_path: Path) -> Iterator[list[BookieProcess]]:
+def cluster(empty_cluster: Cluster) -> Cluster:
     """Four bookies that are not started."""
-    with ExitStack() as ends:
-        found = []
-        for number in range(1, 5):
-            home = tmp_path / f"bookie-{number}"
-            home.mkdir()
-            ends.enter_context(mounted(home / "ledgers"))
-            found.append(BookieProcess(uri, home, home.name, SETTINGS))
-            ends.callback(lambda one: one.process is None or one.kill(), found[-1])
-        yield found
+    for _ in range(4):
+        home = empty_cluster.add(settings=SETTINGS).directory
+        home.mkdir()
+        empty_cluster.keep(mounted(home / "ledgers"))
+    return empty_cluster
 
 
 async def fill(uri: str) -> None:
@@ -50,9 +37,7 @@ async def fill(uri: str) -> None:
         await client.create_ledger(ensemble_size=3)  # it stays open
 
 
-def test_a_bookie_that_joined_gets_its_share_though_the_command_is_killed(
-    uri: str, cluster: list[BookieProcess]
-) -> None:
+def test_a_bookie_that_joined_gets_its_share_though_the_command_is_killed(uri: str, cluster: Cluster) -> None:
     for bookie in cluster[:3]:
         bookie.start()
     asyncio.run(fill(uri))

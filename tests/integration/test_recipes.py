@@ -18,7 +18,8 @@ import pytest
 
 from bkctl.client import BlockingBookKeeper
 from bkctl.streams import BlockingLogNamespace
-from tests.support.bookie_process import bookies, suspend_client
+from tests.support.bookie_process import suspend_client
+from tests.support.cluster import Cluster
 from tests.support.command_line import CommandLine
 from tests.support.forking.process import path_with_bkctl
 from tests.support.manual import DOCS, TerminalCommand, missing_lines, steps_of
@@ -73,7 +74,7 @@ class Recipes:
 def shared_cluster(tmp_path_factory):
     directory = tmp_path_factory.mktemp("recipes")
     uri = f"sqlite://{directory}/metadata.db"
-    with bookies(uri, directory, 3) as started, BlockingLogNamespace(uri, bind=True) as logs:
+    with Cluster(directory, 3, uri=uri) as started, BlockingLogNamespace(uri, bind=True) as logs:
         yield uri, started, logs
 
 

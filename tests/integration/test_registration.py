@@ -2,22 +2,21 @@
 
 import asyncio
 import signal
-from pathlib import Path
 
 from bkctl.formats.service_info import BookieServiceInfo
 from bkctl.metadata.registration import RegistrationManager
 from bkctl.metadata.store import MetadataStore
 from bkctl.types import BookieId
-from tests.support.bookie_process import BookieProcess, bkctl
+from tests.support.cluster import Cluster
 from tests.support.polling import eventually_async
 
 ME = BookieId("bookie-1")
 
 
-async def test_a_bookie_whose_name_another_process_has_stops_as_upstream_does(tmp_path: Path) -> None:
-    uri = f"sqlite://{tmp_path / 'metadata.db'}"
-    assert bkctl("cluster", "init", "-u", uri).returncode == 0
-    bookie = BookieProcess(uri, tmp_path / "bookie", ME, ["zkTimeout=3000"])
+async def test_a_bookie_whose_name_another_process_has_stops_as_upstream_does(
+    empty_cluster: Cluster, uri: str
+) -> None:
+    bookie = empty_cluster.add(ME, ["zkTimeout=3000"])
     bookie.start()
     assert bookie.process is not None
     store = await MetadataStore.open(uri)
@@ -36,5 +35,4 @@ async def test_a_bookie_whose_name_another_process_has_stops_as_upstream_does(tm
         assert await store.registration.writable() == [ME], "that of the other process"
         await other.unregister()
     finally:
-        bookie.kill()
         await store.close()

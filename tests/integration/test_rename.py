@@ -7,16 +7,15 @@ import pytest
 from bkctl.cli.exit_codes import ExitCode
 from bkctl.metadata.cookies import CookieManager
 from tests.integration.every_command import run
-from tests.support.bookie_process import BookieProcess, bkctl
+from tests.support.bookie_process import bkctl
+from tests.support.cluster import Cluster
 
 
 def test_a_renamed_bookie_has_its_entries_and_its_ledgers_know_it(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    empty_cluster: Cluster, uri: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
-    uri = f"sqlite://{tmp_path}/metadata.db"
-    assert run(["cluster", "init", "-u", uri])[0] == 0
-    before, after = (BookieProcess(uri, tmp_path / "disks", name) for name in ("old", "new"))
+    before, after = (empty_cluster.add(name, directory=tmp_path / "disks") for name in ("old", "new"))
     conf = tmp_path / "conf"
     conf.write_text(
         f"metadataServiceUri={uri}\nbookieId=new\nallowLoopback=true\n"
@@ -53,8 +52,5 @@ def test_a_renamed_bookie_has_its_entries_and_its_ledgers_know_it(
 
     assert run(rename)[0] == 0
     after.start()
-    try:
-        assert bkctl("ledger", "read", ledger, "--raw", "-u", uri).stdout == b"one\ntwo\n"
-        assert run(["cookie", "list", "-u", uri, "-o", "name"])[1] == "new\n"
-    finally:
-        after.kill()
+    assert bkctl("ledger", "read", ledger, "--raw", "-u", uri).stdout == b"one\ntwo\n"
+    assert run(["cookie", "list", "-u", uri, "-o", "name"])[1] == "new\n"

@@ -10,7 +10,8 @@ import psutil
 import pytest
 
 from tests.integration.terminal import Terminal
-from tests.support.bookie_process import bkctl, bookies
+from tests.support.bookie_process import bkctl
+from tests.support.cluster import Cluster
 from tests.support.polling import eventually
 from tests.support.zookeeper_server import ZooKeeperServer
 
@@ -104,7 +105,7 @@ def shell(request, tmp_path):
     places = {f"XDG_{name}_HOME": str(tmp_path / name) for name in ("CONFIG", "STATE", "CACHE")}
     environment = places | {"TERM": "tmux-256color", "SHELL": "/bin/sh", "BKCTL_PAGER": "wc -l; echo paged"}
     command = ["env", "-C", str(tmp_path), sys.executable, "-m", "bkctl", "-u", uri, "repl"]
-    with bookies(uri, tmp_path, 1), Terminal(command, 160, 30, environment) as terminal:
+    with Cluster(tmp_path, 1, uri=uri), Terminal(command, 160, 30, environment) as terminal:
         terminal.shows(f"Cluster {uri}", "Try 'health'")
         terminal.until(
             lambda text: is_at_prompt(text) and "checking" not in text, "the first check has ended"

@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from tests.support.bookie_process import BookieProcess, bookies
+from tests.support.cluster import Cluster
 from tests.support.command_line import CommandLine
 from tests.support.polling import eventually
 
@@ -17,10 +17,9 @@ def test_replicas_that_moved_after_the_backup_are_repaired(tmp_path: Path) -> No
     """Ledger 2 keeps one of its two replicas. Ledger 1 has one, on a bookie that the backup does not name."""
     uri, bkctl = f"sqlite://{tmp_path}/metadata.db", CommandLine.below(tmp_path)
     on, backup, words = ["-u", uri], str(tmp_path / "backup.gz"), b"one\ntwo\nthree\n"
-    others = [BookieProcess(uri, tmp_path / name, name, SETTINGS) for name in ("second", "third")]
-    with bookies(uri, tmp_path, 1, SETTINGS) as running:
+    with Cluster(tmp_path, 1, SETTINGS, uri=uri) as running:
         source = running[0]
-        running += others
+        others = [running.add(name) for name in ("second", "third")]
         for replicas, bookie in enumerate(others, 1):
             bkctl.items("ledger", "write", "--id", str(replicas), "-E", str(replicas), *on, stdin=words)
             bookie.start()

@@ -16,7 +16,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.bookie_process import bkctl, bookies
+from tests.support.bookie_process import bkctl
+from tests.support.cluster import Cluster
 
 ENTRIES = int(os.environ.get("BKCTL_ROUND_TRIP_ENTRIES", "20000"))
 _CHUNK_ENTRIES = 1000
@@ -44,7 +45,7 @@ def test_a_bookie_killed_and_restarted_meanwhile_changes_nothing(tmp_path: Path,
     uri = f"sqlite://{tmp_path}/metadata.db"
     count = 4 if striped else 3
     shape = ["-E", "3", "-Q", "2", "-A", "2"] if striped else ["-E", "3", "-Q", "3", "-A", "2"]
-    with bookies(uri, tmp_path, count, ["journalMaxSizeMB=128", "journalMaxBackups=0"]) as running:
+    with Cluster(tmp_path, count, ["journalMaxSizeMB=128", "journalMaxBackups=0"], uri=uri) as running:
         command = [sys.executable, "-m", "bkctl", "ledger", "write", "-u", uri, *shape, "--entry-per", "len"]
         sent, killed = hashlib.sha256(), threading.Event()
         writer = subprocess.Popen([*command, "-o", "json"], stdin=subprocess.PIPE, stdout=subprocess.PIPE)

@@ -14,9 +14,9 @@ from contextlib import ExitStack, closing
 
 import pytest
 
-from tests.integration.runbooks import Cluster, Operator, steps_in
+from tests.integration.runbooks import Operator, Production, steps_in
 from tests.integration.small_disk import mounted
-from tests.support.hung_disk import Disks, build_library
+from tests.support.disks import UNLIMITED, Speed
 from tests.support.manual import DOCS, ROOT, steps_of
 from tests.support.polling import eventually
 
@@ -44,12 +44,12 @@ def confirm_full_replication(operator):
     operator.run("write_quorum_size<3")
 
 
-def wait_until_restored(cluster, code="DATA_INCOMPLETE"):
-    cluster.run(f"cluster wait-healthy --code {code} --bookie b1:3181")
+def wait_until_restored(prod, code="DATA_INCOMPLETE"):
+    prod.run(f"cluster wait-healthy --code {code} --bookie b1:3181")
 
 
-def ledger_disks(cluster, count):
-    return ",".join(f"{cluster.data}/{number}/ledgers" for number in range(1, count + 1))
+def ledger_disks(prod, count):
+    return ",".join(f"{prod.data}/{number}/ledgers" for number in range(1, count + 1))
 
 
 def locate(bookie, pattern, payload):
@@ -72,55 +72,55 @@ def overwrite(path, offset, data):
     CONFIRM,
     "autorecovery.md#delay-and-throttling",
 )
-def lost_bookie(cluster, operator):
-    cluster.add("b1")
-    cluster.add("b2", "b3", **AUTORECOVERY)
-    cluster.write(3)
-    cluster.add("b4")
+def lost_bookie(prod, operator):
+    prod.add("b1")
+    prod.add("b2", "b3", **AUTORECOVERY)
+    prod.write(3)
+    prod.add("b4")
     operator.repeat("autorecovery status")
     operator.skip("generate systemd")
     operator.skip("autorecovery start")
 
-    cluster.bookies["b1"].kill()
+    prod.cluster["b1"].kill()
     assert "3 rw, 0 ro, 0 down, 1 lost" in operator.repeat("health", ERROR)
     operator.skip("explain")
     operator.skip("sudo -u")
-    cluster.run("bookie readonly on b4:3181")
+    prod.run("bookie readonly on b4:3181")
     operator.run("autorecovery audit")
     operator.repeat("autorecovery list")
     operator.repeat("health", ERROR)
-    cluster.run("bookie readonly off b4:3181")
+    prod.run("bookie readonly off b4:3181")
     confirm_full_replication(operator)
-    assert cluster.run("ledger list --bookie b1:3181") == []
+    assert prod.run("ledger list --bookie b1:3181") == []
     operator.run("autorecovery delay")
 
 
 @follows("maintenance.md#replace-a-lost-bookie", CONFIRM)
-def replaced_bookie(cluster, operator):
-    cluster.add("b1", "b2", "b3")
-    cluster.write(3)
-    cluster.bookies["b2"].kill()
-    cluster.add("b4")
-    eventually(lambda: b"BOOKIE_LOST" in cluster.bkctl.run("health").stdout, "b2 is lost")
+def replaced_bookie(prod, operator):
+    prod.add("b1", "b2", "b3")
+    prod.write(3)
+    prod.cluster["b2"].kill()
+    prod.add("b4")
+    eventually(lambda: b"BOOKIE_LOST" in prod.bkctl.run("health").stdout, "b2 is lost")
     operator.run("bookie decommission")
     confirm_full_replication(operator)
-    cluster.run("cluster wait-healthy --code BOOKIE_LOST")
+    prod.run("cluster wait-healthy --code BOOKIE_LOST")
 
 
 @follows("troubleshooting.md#a-disk-is-full")
-def full_disk(cluster, operator):
-    disk = cluster.data / "1"
+def full_disk(prod, operator):
+    disk = prod.data / "1"
     disk.mkdir(parents=True)
-    cluster.stack.enter_context(mounted(disk, 256))
+    prod.cluster.keep(mounted(disk, 256))
     small_reserves = {"bkctl.ledgerReserveBytes": 1 << 20, "bkctl.queuedAddBytesMax": 1 << 20}
-    cluster.add("b1", journalDirectories=disk / "journal", journalMaxBackups=0, **small_reserves)
-    cluster.add("b2", "b3")
-    expired = cluster.write(4, size_bytes=40_000)
-    (garbage,) = cluster.write(1)  # too small a part of its entry log for a compaction
-    cluster.write(1, size_bytes=20_000)
-    cluster.run("bookie flush b1:3181")
-    cluster.run(f"ledger delete {garbage} --confirm 1")
-    cluster.run("gc run b1:3181 --wait")
+    prod.add("b1", journalDirectories=disk / "journal", journalMaxBackups=0, **small_reserves)
+    prod.add("b2", "b3")
+    expired = prod.write(4, size_bytes=40_000)
+    (garbage,) = prod.write(1)  # too small a part of its entry log for a compaction
+    prod.write(1, size_bytes=20_000)
+    prod.run("bookie flush b1:3181")
+    prod.run(f"ledger delete {garbage} --confirm 1")
+    prod.run("gc run b1:3181 --wait")
     with (disk / "foreign").open("wb") as file:
         os.posix_fallocate(file.fileno(), 0, shutil.disk_usage(disk).free - (6 << 20))
 
@@ -129,45 +129,45 @@ def full_disk(cluster, operator):
     operator.run("bookie flush")
     operator.run("bookie du")
     operator.run("ledger delete")
-    cluster.give_up(garbage, *expired)
+    prod.give_up(garbage, *expired)
     operator.run("gc run")
     operator.repeat("why-readonly")
-    cluster.write(1)  # needs all three bookies
+    prod.write(1)  # needs all three bookies
 
 
 @follows("disks.md#failed-directories", "disks.md#bring-back-a-healthy-disk", "disks.md#replace-a-disk")
-def failed_disk(cluster, operator):
-    cluster.add("b1", ledgerDirectories=ledger_disks(cluster, 3))
-    cluster.add("b2", "b3", **AUTORECOVERY)
-    cluster.write(6)
-    cluster.add("b4")
-    cluster.run("bookie flush b1:3181")
+def failed_disk(prod, operator):
+    prod.add("b1", ledgerDirectories=ledger_disks(prod, 3))
+    prod.add("b2", "b3", **AUTORECOVERY)
+    prod.write(6)
+    prod.add("b4")
+    prod.run("bookie flush b1:3181")
 
-    unmounted = (cluster.data / "2").rename(cluster.data / "unmounted")
-    eventually(lambda: len(cluster.run("ledger list --bookie b4:3181")) == 2, "its ledgers have moved")
+    unmounted = (prod.data / "2").rename(prod.data / "unmounted")
+    eventually(lambda: len(prod.run("ledger list --bookie b4:3181")) == 2, "its ledgers have moved")
     operator.repeat("health", WARNING)
     operator.run("disk list")
-    unmounted.rename(cluster.data / "2")
+    unmounted.rename(prod.data / "2")
     operator.run("--keep-data")
-    wait_until_restored(cluster, "DIRECTORY_RESTORING")
+    wait_until_restored(prod, "DIRECTORY_RESTORING")
 
-    cluster.run("autorecovery off")  # so that the bookie itself must fill the new disk
+    prod.run("autorecovery off")  # so that the bookie itself must fill the new disk
     operator.run("disk offline")
-    shutil.rmtree(cluster.data / "3")
-    (cluster.data / "3/ledgers").mkdir(parents=True)
+    shutil.rmtree(prod.data / "3")
+    (prod.data / "3/ledgers").mkdir(parents=True)
     operator.run("disk online")
     operator.run("wait-healthy")
-    assert [disk["state"] for disk in cluster.run("disk list b1:3181")] == ["online"] * 3
+    assert [disk["state"] for disk in prod.run("disk list b1:3181")] == ["online"] * 3
 
 
 @follows("troubleshooting.md#a-disk-is-lost")
-def lost_disk(cluster, operator):
-    cluster.add("b1", "b2", "b3")
-    cluster.write(3)
-    cluster.stop("b1")
-    shutil.rmtree(cluster.data / "1/ledgers/current")
+def lost_disk(prod, operator):
+    prod.add("b1", "b2", "b3")
+    prod.write(3)
+    prod.cluster.stop("b1")
+    shutil.rmtree(prod.data / "1/ledgers/current")
     # Later writes would have removed the journal, whose replay would restore all entries.
-    for path in cluster.data.rglob("*.txn"):
+    for path in prod.data.rglob("*.txn"):
         path.unlink()
 
     operator.run("bookie start", {5})
@@ -178,58 +178,58 @@ def lost_disk(cluster, operator):
 
 
 @follows("disks.md#slow-disks")
-def slow_disk(cluster, operator):
-    disks = Disks(build_library(cluster.directory), cluster.home)
-    cluster.prefix = disks.prefix
-    cluster.add("b1", "b2", "b3")
-    disks.slow_down("b1/0", sync_ms=200)
+def slow_disk(prod, operator):
+    prod.configure("b1", "b2", "b3", "b4")
+    journal, *_ = [prod.cluster.volume(bookie, UNLIMITED, "0") for bookie in prod.cluster]
+    prod.cluster.start("b1", "b2", "b3")
+    journal.set_speed(Speed(latency_ms=200))
 
-    with cluster.writing():
+    with prod.writing():
         operator.repeat("health", WARNING)
-        cluster.add("b4")
+        prod.cluster.start("b4")
         operator.run("readonly on")
-        eventually(lambda: cluster.run("ledger list --bookie b4:3181"), "the writer has moved")
-    operator.prefix = disks.prefix
+        eventually(lambda: prod.run("ledger list --bookie b4:3181"), "the writer has moved")
+    operator.prefix = prod.cluster.disks.prefix
     operator.run("doctor disk", ERROR)
     operator.prefix = ()
-    disks.thaw()
+    journal.set_speed(UNLIMITED)
     operator.run("readonly off")
-    cluster.run("bookie readonly on b4:3181")  # so that the next writer uses b1
-    with cluster.writing():
+    prod.run("bookie readonly on b4:3181")  # so that the next writer uses b1
+    with prod.writing():
         operator.run("wait-healthy")
 
 
 @follows("disks.md#swapped-and-stale-disks")
-def swapped_and_stale_disks(cluster, operator):
+def swapped_and_stale_disks(prod, operator):
     def swap(one, other):
-        aside = (cluster.data / one).rename(cluster.data / "aside")
-        (cluster.data / other).rename(cluster.data / one)
-        aside.rename(cluster.data / other)
+        aside = (prod.data / one).rename(prod.data / "aside")
+        (prod.data / other).rename(prod.data / one)
+        aside.rename(prod.data / other)
 
-    cluster.add("b1", ledgerDirectories=ledger_disks(cluster, 2))
-    cluster.add("b2", "b3")
-    cluster.write(2)
-    cluster.stop("b1")
-    shutil.copytree(cluster.data / "1", cluster.data / "snapshot")
+    prod.add("b1", ledgerDirectories=ledger_disks(prod, 2))
+    prod.add("b2", "b3")
+    prod.write(2)
+    prod.cluster.stop("b1")
+    shutil.copytree(prod.data / "1", prod.data / "snapshot")
     swap("1", "2")
     operator.run("bookie start", {5})
     swap("1", "2")
-    cluster.start("b1")
+    prod.cluster.start("b1")
 
-    cluster.write(2)
-    cluster.stop("b1")
+    prod.write(2)
+    prod.cluster.stop("b1")
     swap("1", "snapshot")
     operator.run("doctor", OF_THE_MACHINE)
-    cluster.start("b1")
+    prod.cluster.start("b1")
     operator.run("wait-healthy")
 
 
 @follows("troubleshooting.md#an-index-or-journal-is-corrupt", "troubleshooting.md#a-corrupt-journal")
-def corrupt_index_and_journal(cluster, operator):
-    cluster.add("b1", "b2", "b3", **NO_FLUSH)
-    cluster.write(2)
-    cluster.stop("b1")
-    for manifest in cluster.data.rglob("MANIFEST-*"):
+def corrupt_index_and_journal(prod, operator):
+    prod.add("b1", "b2", "b3", **NO_FLUSH)
+    prod.write(2)
+    prod.cluster.stop("b1")
+    for manifest in prod.data.rglob("MANIFEST-*"):
         overwrite(manifest, 0, b"corrupt")
     operator.run("bookie start", {5})
     operator.systemctl("stop")
@@ -237,16 +237,16 @@ def corrupt_index_and_journal(cluster, operator):
     operator.run("rebuild locations")
     operator.run("index verify")
     operator.systemctl("start")
-    wait_until_restored(cluster)
+    wait_until_restored(prod)
 
-    ledger_id, _ = cluster.write(2)
-    cluster.bookies["b1"].kill()
-    journal, offset = locate(cluster.bookies["b1"], "*.txn", cluster.acknowledged[ledger_id][100])
+    ledger_id, _ = prod.write(2)
+    prod.cluster["b1"].kill()
+    journal, offset = locate(prod.cluster["b1"], "*.txn", prod.acknowledged[ledger_id][100])
     overwrite(journal, offset - 40, b"\xff" * 4)  # the record's size, before the entry's header and digest
     operator.run("bookie start", {5})
     operator.run("journal replay")
-    cluster.start("b1")
-    wait_until_restored(cluster)
+    prod.cluster.start("b1")
+    wait_until_restored(prod)
 
 
 @follows(
@@ -255,25 +255,25 @@ def corrupt_index_and_journal(cluster, operator):
     "disks.md#entries-that-cannot-be-repaired",
     "troubleshooting.md#lost-entries",
 )
-def corrupt_entries(cluster, operator):
-    cluster.add("b1", "b2", "b3")
-    cluster.write(3)
-    cluster.stop()
-    overwrite(*locate(cluster.bookies["b1"], "current/*.log", cluster.acknowledged[0][100]), b"rot")
-    cluster.start()
-    cluster.run("scrub start --all --wait")
+def corrupt_entries(prod, operator):
+    prod.add("b1", "b2", "b3")
+    prod.write(3)
+    prod.cluster.stop()
+    overwrite(*locate(prod.cluster["b1"], "current/*.log", prod.acknowledged[0][100]), b"rot")
+    prod.cluster.start()
+    prod.run("scrub start --all --wait")
     operator.run("scrub status")
     operator.run("scrub start")
     operator.run("scrub pause")
     operator.run("scrub resume")
     operator.repeat("events")
 
-    cluster.stop()
-    lost = cluster.acknowledged[2].pop(100)
-    for bookie in cluster.bookies.values():
+    prod.cluster.stop()
+    lost = prod.acknowledged[2].pop(100)
+    for bookie in prod.cluster:
         overwrite(*locate(bookie, "current/*.log", lost), b"rot")
-    cluster.start()
-    assert cluster.bkctl.run("scrub", "start", "--all", "--wait").returncode == 7
+    prod.cluster.start()
+    assert prod.bkctl.run("scrub", "start", "--all", "--wait").returncode == 7
     operator.repeat("health", ERROR)
     operator.run("ledger diagnose", {7})
     assert "2:100-100" in operator.run("--dry-run")
@@ -281,54 +281,54 @@ def corrupt_entries(cluster, operator):
 
 
 @follows("backup.md#export-and-import-ledgers", "backup.md#restore-a-ledger-from-an-export")
-def exported_ledger(cluster, operator):
-    cluster.add("b1", "b2", "b3")
-    with cluster.client() as client:
-        cluster.append(writer := client.create_ledger(ack_quorum_size=3))
+def exported_ledger(prod, operator):
+    prod.add("b1", "b2", "b3")
+    with prod.client() as client:
+        prod.append(writer := client.create_ledger(ack_quorum_size=3))
         writer.abort()
-    cluster.run("ledger recover 0 --yes")
+    prod.run("ledger recover 0 --yes")
     operator.run("ledger export")
     operator.run("ledger import")
-    cluster.stop()
-    payload = cluster.acknowledged[0][100]
-    for log in cluster.home.rglob("current/*.log"):
+    prod.cluster.stop()
+    payload = prod.acknowledged[0][100]
+    for log in prod.home.rglob("current/*.log"):
         log.write_bytes(log.read_bytes().replace(payload, payload.upper()))
-    cluster.start()
-    assert cluster.bkctl.run("ledger", "verify", "0").returncode == 7
+    prod.cluster.start()
+    assert prod.bkctl.run("ledger", "verify", "0").returncode == 7
 
     operator.run("--new-ids")
     operator.run("ledger verify")
-    cluster.acknowledged[1] = cluster.acknowledged.pop(0)
-    cluster.run("ledger delete 0 --confirm 1")
-    assert b"--new-ids" in cluster.bkctl.run("ledger", "import", f"{cluster.directory}/ledgers.tar").stderr
+    prod.acknowledged[1] = prod.acknowledged.pop(0)
+    prod.run("ledger delete 0 --confirm 1")
+    assert b"--new-ids" in prod.bkctl.run("ledger", "import", f"{prod.directory}/ledgers.tar").stderr
 
 
 @follows("troubleshooting.md#after-a-power-failure-with-unsynced-journals")
-def power_failure(cluster, operator):
-    cluster.add("b1", "b2", "b3", journalSyncData="false", **NO_FLUSH)
-    cluster.write(1)
-    with cluster.client() as client:
+def power_failure(prod, operator):
+    prod.add("b1", "b2", "b3", journalSyncData="false", **NO_FLUSH)
+    prod.write(1)
+    with prod.client() as client:
         writers = [client.create_ledger(ack_quorum_size=3) for _ in range(3)]
         for writer in writers:
-            cluster.append(writer)
+            prod.append(writer)
         for _ in range(3):
-            cluster.append(writers[0], 1)
+            prod.append(writers[0], 1)
         for writer in writers:
             writer.abort()
-    for bookie in cluster.bookies.values():
+    for bookie in prod.cluster:
         bookie.kill()
     # The journals lose different tails: entry 200 is left on two bookies, 201 on one, and 202 on none.
-    entries = cluster.acknowledged[writers[0].ledger_id]
-    for entry_id, bookie in enumerate(cluster.bookies.values(), 200):
+    entries = prod.acknowledged[writers[0].ledger_id]
+    for entry_id, bookie in enumerate(prod.cluster, 200):
         os.truncate(*locate(bookie, "*.txn", entries[entry_id]))
         dirty = bookie.directory / "1/ledgers/current/DIRTY"
         dirty.write_text(f"{dirty.read_text().split()[0]} an-earlier-boot\n")
     del entries[202]
 
-    cluster.start()
+    prod.cluster.start()
     blocked = [str(writer.ledger_id) for writer in writers]
-    assert cluster.bkctl.run("ledger", "recover", *blocked, "--yes").returncode == 9  # as applications do
-    with cluster.writing():  # the runbook must not fence a new writer
+    assert prod.bkctl.run("ledger", "recover", *blocked, "--yes").returncode == 9  # as applications do
+    with prod.writing():  # the runbook must not fence a new writer
         operator.run("ledger list")
         operator.run("ledger recover", {9})
         operator.run("--dry-run")
@@ -339,47 +339,47 @@ def power_failure(cluster, operator):
 @follows(
     "backup.md#back-up-metadata", "backup.md#restore-metadata", CONFIRM, "backup.md#release-retained-ledgers"
 )
-def restore(cluster, operator):
-    zookeeper = cluster.use_zookeeper()
-    cluster.add("b1", "b2", "b3", **AUTORECOVERY)
-    cluster.write(3)
-    cluster.bkctl.items("log", "write", "orders", stdin=b"one\ntwo\n")
-    with cluster.client() as client, client.create_ledger(ack_quorum_size=3) as writer:
-        cluster.append(writer)
+def restore(prod, operator):
+    zookeeper = prod.use_zookeeper()
+    prod.add("b1", "b2", "b3", **AUTORECOVERY)
+    prod.write(3)
+    prod.bkctl.items("log", "write", "orders", stdin=b"one\ntwo\n")
+    with prod.client() as client, client.create_ledger(ack_quorum_size=3) as writer:
+        prod.append(writer)
         operator.run("metadata backup")
-        cluster.append(writer)  # the backup has this ledger as open
+        prod.append(writer)  # the backup has this ledger as open
     operator.run("metadata verify")
     operator.run("--keep")
-    newer = cluster.write(2)
+    newer = prod.write(2)
 
-    cluster.stop()  # first, because they would otherwise wait for their long sessions to expire
+    prod.cluster.stop()  # first, because they would otherwise wait for their long sessions to expire
     zookeeper.kill()
-    shutil.rmtree(cluster.directory / "zookeeper/data")
+    shutil.rmtree(prod.directory / "zookeeper/data")
     zookeeper.start()
     operator.run("metadata restore")
-    cluster.start()
+    prod.cluster.start()
     confirm_full_replication(operator)
     assert f"{newer[0]}-{newer[1]}" in operator.run("--dry-run")
     operator.run("gc release")
-    cluster.give_up(*newer)
-    cluster.bkctl.run("health", "--mute", "DISK_SLOW")  # a busy machine can cause it, for 15 minutes
+    prod.give_up(*newer)
+    prod.bkctl.run("health", "--mute", "DISK_SLOW")  # a busy machine can cause it, for 15 minutes
     operator.repeat("health")
-    cluster.run(f"ledger recover {writer.ledger_id} --yes")  # as its application does
-    assert cluster.write(1)[0] > max(newer)
-    assert cluster.bkctl.run("log", "read", "orders", "--raw").stdout == b"one\ntwo\n"
+    prod.run(f"ledger recover {writer.ledger_id} --yes")  # as its application does
+    assert prod.write(1)[0] > max(newer)
+    assert prod.bkctl.run("log", "read", "orders", "--raw").stdout == b"one\ntwo\n"
 
 
 @follows("backup.md#older-metadata")
-def older_metadata(cluster, operator):
-    zookeeper = cluster.use_zookeeper()
-    data, snapshot = cluster.directory / "zookeeper/data", cluster.directory / "snapshot"
-    cluster.add("b1", "b2", "b3")
-    cluster.write(2)
-    cluster.stop()
+def older_metadata(prod, operator):
+    zookeeper = prod.use_zookeeper()
+    data, snapshot = prod.directory / "zookeeper/data", prod.directory / "snapshot"
+    prod.add("b1", "b2", "b3")
+    prod.write(2)
+    prod.cluster.stop()
     shutil.copytree(data, snapshot)
-    cluster.start()
-    newer = cluster.write(2)
-    cluster.stop()
+    prod.cluster.start()
+    newer = prod.write(2)
+    prod.cluster.stop()
     zookeeper.kill()
     shutil.rmtree(data)
     snapshot.rename(data)
@@ -387,40 +387,40 @@ def older_metadata(cluster, operator):
 
     operator.run("bookie start", {3})
     operator.run("gc accept-store")
-    cluster.start()
-    assert [row["ledger_ids"] for row in cluster.run("gc release --all --dry-run")] == [newer] * 3
-    cluster.give_up(*newer)
-    assert cluster.write(1)[0] > max(newer)
+    prod.cluster.start()
+    assert [row["ledger_ids"] for row in prod.run("gc release --all --dry-run")] == [newer] * 3
+    prod.give_up(*newer)
+    assert prod.write(1)[0] > max(newer)
 
 
 @follows("backup.md#undo-a-command", "backup.md#restore-single-items")
-def deleted_ledgers(cluster, operator):
-    cluster.add("b1", "b2", "b3")
-    cluster.write(6)
-    cluster.run(f"metadata backup {cluster.directory}/metadata.gz")
+def deleted_ledgers(prod, operator):
+    prod.add("b1", "b2", "b3")
+    prod.write(6)
+    prod.run(f"metadata backup {prod.directory}/metadata.gz")
     with closing(operator.enter("bkctl ledger delete 3", answers=["1"])) as mistake:
         assert mistake.wait() == 0
     operator.run("undo list")
     operator.run("undo apply")
     operator.run("ledger verify")
 
-    cluster.run("ledger delete 5 --confirm 1")
-    cluster.give_up(5)
-    cluster.run("gc run --all --wait")
+    prod.run("ledger delete 5 --confirm 1")
+    prod.give_up(5)
+    prod.run("gc run --all --wait")
     operator.run("undo apply", {7})
 
-    cluster.run("ledger delete 4 --confirm 1")
+    prod.run("ledger delete 4 --confirm 1")
     operator.run("metadata restore")
 
 
 @pytest.mark.parametrize("scenario", SECTIONS)
 def test_the_runbook_works_as_written(scenario, bkctl, tmp_path):
     with ExitStack() as stack:
-        cluster = Cluster(tmp_path, bkctl, stack)
-        operator = Operator(cluster, SECTIONS[scenario])
-        scenario(cluster, operator)
+        prod = Production(tmp_path, bkctl, stack)
+        operator = Operator(prod, SECTIONS[scenario])
+        scenario(prod, operator)
         assert [f"{step}: {step.command}" for step in operator.remaining] == []
-        cluster.assert_nothing_is_lost()
+        prod.assert_nothing_is_lost()
 
 
 def test_every_runbook_block_belongs_to_a_scenario():

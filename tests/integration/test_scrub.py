@@ -12,7 +12,7 @@ from bkctl.formats import entry_log
 from bkctl.formats.entry import Digester
 from bkctl.operations import BookKeeperAdmin
 from bkctl.types import BookieId, DigestType, EntryId, LedgerId
-from tests.support.bookie_process import BookieProcess, bookies
+from tests.support.cluster import Cluster
 from tests.support.polling import eventually_async
 
 pytestmark = pytest.mark.long
@@ -26,7 +26,7 @@ def payload(entry_id: int) -> bytes:
     return b"%d " % entry_id * (1 + entry_id % 200)
 
 
-def corrupt(running: list[BookieProcess], ledger_ids: list[LedgerId]) -> int:
+def corrupt(running: Cluster, ledger_ids: list[LedgerId]) -> int:
     """Flip a byte in 100 records, never in both replicas of an entry, and return their number."""
     records = []
     for bookie in running:
@@ -75,7 +75,7 @@ async def verify_replicas(client: BookKeeper, ledger_id: LedgerId) -> None:
         assert digester.payloads(stored) == [*map(payload, entry_ids)]
 
 
-async def scenario(uri: str, running: list[BookieProcess]) -> None:
+async def scenario(uri: str, running: Cluster) -> None:
     names = [BookieId(bookie.name) for bookie in running]
     async with await BookKeeper.connect(uri, read_timeout_ms=120_000, add_timeout_ms=120_000) as client:
         admin, ledger_ids = BookKeeperAdmin.from_client(client), []
@@ -118,5 +118,5 @@ async def scenario(uri: str, running: list[BookieProcess]) -> None:
 def test_a_hundred_corrupt_places_are_repaired_in_one_pass_under_load(tmp_path: Path) -> None:
     uri = f"sqlite://{tmp_path}/metadata.db"
     # Entries are copied, so that every record in the logs is live and each flip must be repaired.
-    with bookies(uri, tmp_path, 3, ["logSizeLimit=500000", "bkctl.journalPieceBytesMin=0"]) as running:
+    with Cluster(tmp_path, 3, ["logSizeLimit=500000", "bkctl.journalPieceBytesMin=0"], uri=uri) as running:
         asyncio.run(scenario(uri, running))

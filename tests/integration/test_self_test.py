@@ -10,7 +10,7 @@ from bkctl.formats.service_info import BookieServiceInfo, Endpoint
 from bkctl.metadata.registration import RegistrationManager
 from bkctl.metadata.store import MetadataStore
 from bkctl.types import BookieId
-from tests.support.bookie_process import bookies
+from tests.support.cluster import Cluster
 from tests.support.command_line import CommandLine, interrupted
 from tests.support.polling import eventually
 from tests.support.ports import free_port
@@ -32,7 +32,7 @@ async def judged_beside_a_dead_one(bkctl: CommandLine, uri: str) -> "subprocess.
 
 def test_each_bookie_is_judged_and_nothing_stays(tmp_path: Path, bkctl: CommandLine) -> None:
     cluster = ("-u", f"sqlite://{tmp_path}/metadata.db")
-    with bookies(cluster[1], tmp_path, 3) as running:
+    with Cluster(tmp_path, 3, uri=cluster[1]) as running:
         names = [bookie.name for bookie in running]
         rows = bkctl.items("cluster", "self-test", "--within", "60", *cluster)
         assert [(row["name"], row["state"], row["failed_step"]) for row in rows] == [

@@ -9,9 +9,8 @@ from pathlib import Path
 import pytest
 
 from bkctl.client.bookkeeper import BookKeeper
-from tests.support.bookie_process import BookieProcess, bkctl, bookies
-
-Cluster = tuple[str, list[BookieProcess]]
+from tests.support.bookie_process import bkctl
+from tests.support.cluster import Cluster
 
 
 async def write_open(uri: str) -> None:
@@ -27,13 +26,13 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     """Ledgers 0 (on all three bookies, closed), 1 (each entry on two of three), 2 (open)."""
     directory = tmp_path_factory.mktemp("shell")
     uri = f"sqlite://{directory}/metadata.db"
-    with bookies(uri, directory, 3) as running:
+    with Cluster(directory, 3, uri=uri) as running:
         for e, w, a in ("333", "322"):
             words = ["ledger", "write", "-u", uri, "-E", e, "-w", w, "-a", a]
             written = bkctl(*words, stdin=b"".join(b"entry-%d\n" % i for i in range(10)))
             assert written.returncode == 0, written.stderr
         asyncio.run(write_open(uri))
-        yield uri, running
+        yield running
 
 
 def shell(uri: str, *arguments: str, code: int = 0) -> list[str]:
@@ -44,11 +43,11 @@ def shell(uri: str, *arguments: str, code: int = 0) -> list[str]:
 
 
 def test_bookies_are_listed_with_their_disk_space(cluster: Cluster) -> None:
-    uri, running = cluster
+    uri = cluster.uri
     head, *lines = shell(uri, "listbookies", "-rw")
     assert head == "ReadWrite Bookies :"
     places = [
-        f"BookieID:{b.name}, IP:127.0.0.1, Port:{b.address.rpartition(':')[2]}, Hostname:" for b in running
+        f"BookieID:{b.name}, IP:127.0.0.1, Port:{b.address.rpartition(':')[2]}, Hostname:" for b in cluster
     ]
     assert [line[: len(place)] for line, place in zip(lines, places, strict=True)] == places
     head, *told, free, total = shell(uri, "bookieinfo")
@@ -62,19 +61,19 @@ def test_bookies_are_listed_with_their_disk_space(cluster: Cluster) -> None:
 
 
 def test_a_bookie_that_does_not_answer_makes_bookieinfo_partial(cluster: Cluster) -> None:
-    uri, running = cluster
-    running[2].signal(signal.SIGSTOP)  # it stays registered
+    uri = cluster.uri
+    cluster[2].signal(signal.SIGSTOP)  # it stays registered
     try:
         lines = shell(uri, "bookieinfo", code=9)
         assert len(lines) == 5
         assert not any("BookieID:bookie-3" in line for line in lines)
     finally:
-        running[2].signal(signal.SIGCONT)
+        cluster[2].signal(signal.SIGCONT)
 
 
 def test_readledger_prints_entries_and_ends_at_the_last_confirmed(cluster: Cluster) -> None:
     """`EntrySize` is the length of the ledger up to the entry, as upstream prints it."""
-    uri, _ = cluster
+    uri = cluster.uri
     lines = shell(uri, "readledger", "-l", "0", "-fe", "8", "-le", "500", "-m")
     assert lines == [
         "--------- Lid=0, Eid=8, EntrySize=63 ---------", "entry-8",
@@ -91,7 +90,7 @@ def test_readledger_prints_entries_and_ends_at_the_last_confirmed(cluster: Clust
 
 def test_readledger_of_one_bookie_prints_what_it_stores(cluster: Cluster) -> None:
     """The output includes entry 9, which upstream omits."""
-    uri, _ = cluster
+    uri = cluster.uri
     lines = shell(uri, "readledger", "-l", "0", "-b", "bookie-1", "-fe", "8", "-le", "9", "-m")
     assert [line for line in lines if "Lid" in line] == [
         "--------- Lid=0, Eid=8 ---------",
@@ -108,7 +107,7 @@ def test_readledger_of_one_bookie_prints_what_it_stores(cluster: Cluster) -> Non
 
 def test_readledger_disturbs_no_writer_unless_recovery_is_forced(cluster: Cluster) -> None:
     """1. A plain read leaves the ledger open.  2. -r without --yes is refused.  3. -r --yes closes it."""
-    uri, _ = cluster
+    uri = cluster.uri
     assert len(shell(uri, "readledger", "-l", "2")) < 10  # the last adds are not confirmed to readers
     shell(uri, "readledger", "-l", "2", "-r", code=4)
     assert "state=OPEN" in shell(uri, "ledgermetadata", "-l", "2")[1]
@@ -117,17 +116,16 @@ def test_readledger_disturbs_no_writer_unless_recovery_is_forced(cluster: Cluste
 
 
 def test_the_disks_of_a_running_bookie_can_be_inspected(cluster: Cluster) -> None:
-    _, running = cluster
-    home = running[0].directory
+    home = cluster[0].directory
     conf = home / "shell.conf"
     conf.write_text(f"journalDirectories={home}/journal\nledgerDirectories={home}/ledgers\n")
-    running[0].hold()  # it keeps its locks, and changes no file
+    cluster[0].hold()  # it keeps its locks, and changes no file
     try:
         before = traces(home)
         look_at_disks(home, conf)
         assert traces(home) == before
     finally:
-        running[0].signal(signal.SIGCONT)
+        cluster[0].signal(signal.SIGCONT)
 
 
 def traces(home: Path) -> dict[Path, tuple[int, int, int]]:
@@ -146,13 +144,13 @@ def look_at_disks(home: Path, conf: Path) -> None:
 
 
 def test_ledgers_are_written_and_read_to_try_cluster_and_bookie(cluster: Cluster, tmp_path: Path) -> None:
-    uri, running = cluster
+    uri = cluster.uri
     before = shell(uri, "listledgers")
     named, written = shell(uri, "simpletest", "-w", "3", "-n", "1200")
     ledger_id = named.removeprefix("Ledger ID: ")
     assert written == f"1200 entries written to ledger {ledger_id}. Last entry Id 1199"
     conf = tmp_path / "conf"
-    conf.write_text(f"bookieId={running[0].name}\nmetadataServiceUri={uri}\n")
+    conf.write_text(f"bookieId={cluster[0].name}\nmetadataServiceUri={uri}\n")
     read, good = shell(uri, "-conf", str(conf), "bookiesanity", "-t", "30")
     assert re.fullmatch(r"Read 10 entries from ledger \d+", read)
     assert good == "Bookie sanity test succeeded"

@@ -12,7 +12,8 @@ import pytest
 from bkctl.client.bookkeeper import BookKeeper
 from bkctl.errors import BkctlError
 from tests.integration.small_disk import mounted
-from tests.support.bookie_process import BookieProcess, bkctl
+from tests.support.bookie_process import BookieProcess
+from tests.support.cluster import Cluster
 from tests.support.polling import eventually_async
 from tests.support.ports import free_port
 from tests.support.retention_load import RetentionLoad
@@ -38,24 +39,19 @@ async def kill_while_writing(bookie: BookieProcess, load: RetentionLoad, written
 
 
 async def test_ten_times_the_volume_is_written_without_a_rejected_add(uri: str, tmp_path: Path) -> None:
-    assert bkctl("cluster", "init", "-u", uri).returncode == 0
     volume, log = tmp_path / "volume", tmp_path / "bookie.log"
-    bookie = BookieProcess(uri, volume, "bookie-1", port=free_port(), log=log, small=False)
-    with mounted(volume, VOLUME_MIB):
-        try:
-            await asyncio.to_thread(bookie.start)
-            async with await BookKeeper.connect(uri, **TIMEOUTS) as client:
-                load = RetentionLoad(client, VOLUME_BYTES, LIVE_SHARE, BYTES_PER_S)
-                for volumes in KILLS_AT:
-                    await kill_while_writing(bookie, load, volumes * VOLUME_BYTES)
-                    await asyncio.to_thread(bookie.start)
-                    await load.recover()
-                await load.write(10 * VOLUME_BYTES)
-                assert await load.read_back() == load.live_bytes > (LIVE_SHARE - 0.01) * VOLUME_BYTES
-            assert bookie.stop() == 0
-        finally:
-            if bookie.process is not None:
-                bookie.kill()
+    with mounted(volume, VOLUME_MIB), Cluster(tmp_path, uri=uri) as cluster:
+        bookie = cluster.add(directory=volume, port=free_port(), log=log, small=False)
+        await asyncio.to_thread(bookie.start)
+        async with await BookKeeper.connect(uri, **TIMEOUTS) as client:
+            load = RetentionLoad(client, VOLUME_BYTES, LIVE_SHARE, BYTES_PER_S)
+            for volumes in KILLS_AT:
+                await kill_while_writing(bookie, load, volumes * VOLUME_BYTES)
+                await asyncio.to_thread(bookie.start)
+                await load.recover()
+            await load.write(10 * VOLUME_BYTES)
+            assert await load.read_back() == load.live_bytes > (LIVE_SHARE - 0.01) * VOLUME_BYTES
+        assert bookie.stop() == 0
     # A writer repeats a rejected add once, so a short time in read-only mode shows only here.
     troubles = "read-only", "ERROR", "Traceback"
     assert [line for line in log.read_text().splitlines() if any(each in line for each in troubles)] == []

@@ -13,7 +13,8 @@ from pathlib import Path
 import pytest
 
 from bkctl.client.bookkeeper import BookKeeper
-from tests.support.bookie_process import BookieProcess, bookies
+from tests.support.bookie_process import BookieProcess
+from tests.support.cluster import Cluster
 from tests.support.zookeeper_server import ZooKeeperServer
 
 pytestmark = [pytest.mark.long, pytest.mark.zookeeper]
@@ -45,7 +46,7 @@ asyncio.run(main())
 @contextlib.contextmanager
 def _cluster(server: ZooKeeperServer, directory: Path) -> Iterator[tuple[str, dict[str, BookieProcess]]]:
     uri = f"zk+hierarchical://{server.hosts}/{directory.name}"
-    with bookies(uri, directory, 4, ["zkTimeout=30000"]) as running:
+    with Cluster(directory, 4, ["zkTimeout=30000"], uri=uri) as running:
         yield uri, {bookie.name: bookie for bookie in running}
 
 

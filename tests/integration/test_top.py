@@ -18,7 +18,8 @@ import pytest
 from bkctl.monitoring.recording import Recording
 from bkctl.tui.actions import Selection, actions_on
 from tests.integration.terminal import Terminal
-from tests.support.bookie_process import BookieProcess, bkctl, bookies
+from tests.support.bookie_process import bkctl
+from tests.support.cluster import Cluster
 from tests.support.command_line import COMMAND, COMMAND_TIMEOUT_S
 from tests.support.polling import eventually
 from tests.unit.tui import recorded
@@ -41,13 +42,13 @@ def recording(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 @pytest.fixture
-def cluster(tmp_path: Path, uri: str) -> Iterator[list[BookieProcess]]:
-    with bookies(uri, tmp_path, 4) as started:
+def cluster(tmp_path: Path, uri: str) -> Iterator[Cluster]:
+    with Cluster(tmp_path, 4, uri=uri) as started:
         yield started
 
 
 @pytest.fixture
-def writer(cluster: list[BookieProcess], uri: str) -> "Iterator[subprocess.Popen[bytes]]":
+def writer(cluster: Cluster, uri: str) -> "Iterator[subprocess.Popen[bytes]]":
     """Adds 200 entries per second to one ledger, until it is closed."""
     process = subprocess.Popen(
         [*COMMAND, "ledger", "write", "-u", uri], stdin=subprocess.PIPE, stdout=subprocess.DEVNULL
@@ -79,7 +80,7 @@ def top(*arguments: str) -> list[str]:
 
 
 def test_a_bookie_dies_under_a_writer_and_the_view_shows_it(
-    cluster: list[BookieProcess],
+    cluster: Cluster,
     writer: "subprocess.Popen[bytes]",
     uri: str,
     tmp_path: Path,
@@ -143,7 +144,7 @@ def bookie_action(title: str) -> int:
 
 
 def test_actions_reach_bookies_and_ledgers_and_nothing_where_it_is_read_only(
-    cluster: list[BookieProcess], uri: str, tmp_path: Path
+    cluster: Cluster, uri: str, tmp_path: Path
 ) -> None:
     """1. A bookie is made read-only, and writable again.  2. An open ledger is recovered, after its
     prompt.  3. Its rows are saved, the view recorded.  4. With --read-only none of that is offered."""
@@ -209,7 +210,7 @@ def test_actions_reach_bookies_and_ledgers_and_nothing_where_it_is_read_only(
         assert "make read-only" not in shown
 
 
-def test_one_snapshot_of_a_running_cluster(cluster: list[BookieProcess], uri: str) -> None:
+def test_one_snapshot_of_a_running_cluster(cluster: Cluster, uri: str) -> None:
     result = bkctl("top", "--once", "-u", uri, "-o", "json", "--filter", "state=ok")
     assert result.returncode == 0, result.stderr
     assert result.stdout.count(b'"state":"rw"') >= 4

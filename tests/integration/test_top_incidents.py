@@ -10,7 +10,8 @@ import pytest
 
 from tests.integration.small_disk import SETTINGS, mounted
 from tests.integration.terminal import Terminal
-from tests.support.bookie_process import BookieProcess, bkctl, bookies
+from tests.support.bookie_process import bkctl
+from tests.support.cluster import Cluster
 from tests.support.command_line import COMMAND
 from tests.support.replicas import corrupt
 
@@ -55,7 +56,7 @@ def close(terminal):
 
 
 def test_a_lost_bookie_is_decommissioned(uri, tmp_path):
-    with bookies(uri, tmp_path, 4) as started:
+    with Cluster(tmp_path, 4, uri=uri) as started:
         run(uri, "ledger", "write", stdin=b"entry\n" * 100)
         ensemble = run(uri, "ledger", "show", "0")[0]["segments"][0]["ensemble"]
         victim = next(bookie for bookie in started if bookie.name in ensemble)
@@ -72,42 +73,36 @@ def test_a_lost_bookie_is_decommissioned(uri, tmp_path):
 
 
 def test_a_full_disk_is_freed(uri, tmp_path):
-    assert bkctl("cluster", "init", "-u", uri).returncode == 0
     quiet = ["gcWaitTime=3600000", "minorCompactionInterval=3600", "majorCompactionInterval=86400"]
     limits = ["diskUsageThreshold=0.4", "diskUsageWarnThreshold=0.4", "diskUsageLwmThreshold=0.4"]
-    with mounted(tmp_path / "disk"):
-        bookie = BookieProcess(
-            uri, tmp_path / "bookie", "b1", [*SETTINGS, *quiet, *limits, "diskCheckInterval=200"]
-        )
-        (tmp_path / "bookie").mkdir()
-        (tmp_path / "bookie" / "ledgers").symlink_to(tmp_path / "disk")
+    with mounted(tmp_path / "disk"), Cluster(tmp_path, uri=uri) as cluster:
+        bookie = cluster.add("b1", [*SETTINGS, *quiet, *limits, "diskCheckInterval=200"])
+        bookie.directory.mkdir()
+        (bookie.directory / "ledgers").symlink_to(tmp_path / "disk")
         bookie.start()
-        try:
-            run(uri, "ledger", "write", "-E", "1", stdin=(b"x" * 65_535 + b"\n") * 256)
-            run(uri, "bookie", "flush", "b1")
-            usage = shutil.disk_usage(tmp_path / "disk")
-            (tmp_path / "disk" / "foreign").write_bytes(bytes(usage.total // 2 - usage.used))
-            with top(uri, tmp_path, "DIRECTORY_FULL", "◐ ro") as terminal:
-                assert "! BOOKIE_READONLY" not in terminal.text.partition("AGO")[0]  # it is the same incident
-                terminal.press("P")
-                terminal.shows("BOOKIE_READONLY", "affected ledgers (1)")
-                terminal.press("Tab", "C-d")
-                confirm(terminal, "Type the ledger's id", "0")
-                close(terminal)
-                terminal.press("BTab")
-                choose(terminal, "gc run b1 --major --wait")
-                confirm(terminal)
-                close(terminal)
-                terminal.shows("This problem is resolved", "1 rw")
-                # This small disk is still close to its limit, so its long gcWaitTime deserves a warning.
-                terminal.press("1")
-                terminal.shows("! GC_BLOCKED", "● rw")
-                terminal.until(
-                    lambda text: sum(map(text.partition("PROBLEM")[2].partition("AGO")[0].count, "!✗")) == 1,
-                    "no other warning or error remains",
-                )
-        finally:
-            bookie.kill()
+        run(uri, "ledger", "write", "-E", "1", stdin=(b"x" * 65_535 + b"\n") * 256)
+        run(uri, "bookie", "flush", "b1")
+        usage = shutil.disk_usage(tmp_path / "disk")
+        (tmp_path / "disk" / "foreign").write_bytes(bytes(usage.total // 2 - usage.used))
+        with top(uri, tmp_path, "DIRECTORY_FULL", "◐ ro") as terminal:
+            assert "! BOOKIE_READONLY" not in terminal.text.partition("AGO")[0]  # it is the same incident
+            terminal.press("P")
+            terminal.shows("BOOKIE_READONLY", "affected ledgers (1)")
+            terminal.press("Tab", "C-d")
+            confirm(terminal, "Type the ledger's id", "0")
+            close(terminal)
+            terminal.press("BTab")
+            choose(terminal, "gc run b1 --major --wait")
+            confirm(terminal)
+            close(terminal)
+            terminal.shows("This problem is resolved", "1 rw")
+            # This small disk is still close to its limit, so its long gcWaitTime deserves a warning.
+            terminal.press("1")
+            terminal.shows("! GC_BLOCKED", "● rw")
+            terminal.until(
+                lambda text: sum(map(text.partition("PROBLEM")[2].partition("AGO")[0].count, "!✗")) == 1,
+                "no other warning or error remains",
+            )
 
 
 def test_an_abandoned_ledger_is_recovered_and_a_deletion_undone(cluster, uri, tmp_path):

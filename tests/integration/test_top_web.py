@@ -14,7 +14,8 @@ import psutil
 import pytest
 
 from tests.integration.browser import Browser
-from tests.support.bookie_process import BookieProcess, bkctl
+from tests.support.bookie_process import bkctl
+from tests.support.cluster import Cluster
 from tests.support.command_line import COMMAND, COMMAND_TIMEOUT_S, gone
 from tests.support.polling import eventually_async
 from tests.unit.tui import recorded
@@ -59,9 +60,7 @@ def played(story: Callable[[Browser], Awaitable[None]], directory: Path) -> None
     asyncio.run(run())
 
 
-def test_a_browser_shows_the_cluster_and_takes_keys(
-    cluster: list[BookieProcess], uri: str, tmp_path: Path
-) -> None:
+def test_a_browser_shows_the_cluster_and_takes_keys(cluster: Cluster, uri: str, tmp_path: Path) -> None:
     """The page fills the window, shows all bookies and entries, and receives keys without a click.
 
     Each tab has a process, which exits when the tab closes. The browser can change nothing, and loads nothing
@@ -110,7 +109,7 @@ def test_a_browser_shows_the_cluster_and_takes_keys(
 
 
 def test_a_page_that_other_machines_may_see_shows_no_entries(
-    cluster: list[BookieProcess], uri: str, tmp_path: Path
+    cluster: Cluster, uri: str, tmp_path: Path
 ) -> None:
     assert bkctl("ledger", "write", "-u", uri, stdin=b"confidential\n").returncode == 0
     with serving("-u", uri, "--allow-remote", "--screen", "ledgers") as (_, address):

@@ -3,14 +3,14 @@
 import json
 from pathlib import Path
 
-from tests.support.bookie_process import bookies
+from tests.support.cluster import Cluster
 from tests.support.command_line import CommandLine
 
 
 def test_a_deleted_ledger_comes_back_until_its_entries_are_collected(tmp_path: Path) -> None:
     uri = f"sqlite://{tmp_path}/metadata.db"
     bkctl = CommandLine.below(tmp_path)
-    with bookies(uri, tmp_path, 2) as running:
+    with Cluster(tmp_path, 2, uri=uri) as running:
         words = b"one\ntwo\nthree\n"
         on = ["-u", uri]
         closed, opened = (
@@ -40,7 +40,7 @@ def test_a_deleted_ledger_comes_back_until_its_entries_are_collected(tmp_path: P
 
 def test_a_fenced_writer_cannot_reopen_a_ledger_that_came_back(tmp_path: Path) -> None:
     uri, bkctl = f"sqlite://{tmp_path}/metadata.db", CommandLine.below(tmp_path)
-    with bookies(uri, tmp_path, 2) as running:
+    with Cluster(tmp_path, 2, uri=uri) as running:
         writer = bkctl.start("ledger", "write", "--id", "7", "-E", "1", "--ids", "-u", uri)
         try:
             assert writer.stdin is not None
@@ -63,7 +63,7 @@ def test_a_fenced_writer_cannot_reopen_a_ledger_that_came_back(tmp_path: Path) -
 def test_streams_survive_undo_the_loss_of_the_store_and_an_import(tmp_path: Path) -> None:
     uri, bkctl = f"sqlite://{tmp_path}/metadata.db", CommandLine.below(tmp_path)
     on, backup = ["-u", uri], str(tmp_path / "backup.gz")
-    with bookies(uri, tmp_path, 3) as running:
+    with Cluster(tmp_path, 3, uri=uri) as running:
         bkctl.items("log", "bind", *on)
         for line in (b"one\n", b"two\n"):
             assert bkctl.run("log", "write", "orders", *on, stdin=line).returncode == 0

@@ -16,7 +16,7 @@ from bkctl.metadata.retry import STORE_UNAVAILABLE
 from bkctl.runtime.tasks import cancel
 from bkctl.streams import LogNamespace
 from bkctl.streams.lock import owner_of
-from tests.support.bookie_process import bookies
+from tests.support.cluster import Cluster
 from tests.support.polling import eventually_async
 from tests.support.zookeeper_ensemble import ZooKeeperEnsemble
 
@@ -68,7 +68,7 @@ def ensemble(tmp_path):
 
 @pytest.fixture
 def running(ensemble, tmp_path):
-    with bookies(ensemble.uri, tmp_path, 3, [f"zkTimeout={SESSION_MS}"]) as started:
+    with Cluster(tmp_path, 3, [f"zkTimeout={SESSION_MS}"], uri=ensemble.uri) as started:
         yield started
 
 

@@ -261,6 +261,7 @@ class JavaProcess:
         self.conf = directory / f"{name}.conf"
         self._apache = apache
         self._settings = dict(settings)
+        self.prefix: Sequence[str] = ()  # a wrapper command
         self.process: subprocess.Popen[bytes] | None = None
 
     def write_conf(self) -> None:
@@ -273,7 +274,7 @@ class JavaProcess:
         self.write_conf()
         command = self._apache.java(self.main, "-c", str(self.conf), heap_mib=self.heap_mib)
         with open(self.log, "ab") as log:
-            self.process = subprocess.Popen(command, stdout=log, stderr=log)
+            self.process = subprocess.Popen([*self.prefix, *command], stdout=log, stderr=log)
         if wait:
             self.wait_ready()
 

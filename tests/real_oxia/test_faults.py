@@ -10,7 +10,7 @@ import pytest
 from bkctl.client import BlockingBookKeeper
 from bkctl.errors import BookieExitCode
 from tests.interop.bkctl_bookies import assert_no_traceback
-from tests.support.bookie_process import bookies
+from tests.support.cluster import Cluster
 from tests.support.polling import eventually
 from tests.support.real_oxia import COORDINATOR, RealOxia
 
@@ -103,7 +103,7 @@ class TestUnderLoad:
     @classmethod
     def started(cls, oxia, tmp_path_factory):
         settings = ["gcWaitTime=2000", f"zkTimeout={SESSION_MS}"]
-        with bookies(oxia.uri(), tmp_path_factory.mktemp("bookies"), 2, settings) as running:
+        with Cluster(tmp_path_factory.mktemp("bookies"), 2, settings, uri=oxia.uri()) as running:
             yield running
         assert_no_traceback(running)
 
@@ -152,7 +152,7 @@ class TestUnderLoad:
 def test_a_bookie_rejects_an_older_shard_and_deletes_nothing(tmp_path):
     with (
         RealOxia(tmp_path / "oxia") as oxia,
-        bookies(oxia.uri(), tmp_path, 1, ["gcWaitTime=200"]) as (bookie,),
+        Cluster(tmp_path, 1, ["gcWaitTime=200"], uri=oxia.uri()) as (bookie,),
     ):
         assert bookie.stop() == 0
         # Only the witnesses reveal the rollback of a shard that has neither of these keys.

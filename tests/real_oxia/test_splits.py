@@ -15,7 +15,7 @@ from bkctl.client import BlockingBookKeeper
 from bkctl.errors import MetadataUnreachableError
 from bkctl.metadata.store import MetadataStore
 from bkctl.types import DigestType, LedgerMetadata, Segment
-from tests.support.bookie_process import bookies
+from tests.support.cluster import Cluster
 from tests.support.forking.process import COMMAND
 from tests.support.real_oxia import RealOxia
 
@@ -114,13 +114,13 @@ def test_a_move_to_a_namespace_with_more_shards_loses_nothing(oxia, tmp_path):
     old, new, backup = oxia.uri(), oxia.uri("wider"), str(tmp_path / "move.gz")
     oxia.create_namespace("wider", shards=6)
     assert len(oxia.leaders("wider")) == 6
-    with bookies(old, tmp_path, 1) as (bookie,):
+    with Cluster(tmp_path, 1, uri=old) as (bookie,):
         ledger_ids = [*write_ledgers(old)]
         assert bookie.stop() == 0
     subprocess.run([*COMMAND, "metadata", "backup", backup, "-u", old], check=True)
     subprocess.run([*COMMAND, "metadata", "restore", backup, "-u", new, "--yes"], check=True)
 
-    with bookies(new, tmp_path, 1):
+    with Cluster(tmp_path, 1, uri=new):
         ledger_ids += write_ledgers(new)
         fail_over(oxia, "wider")
         assert len(set(ledger_ids)) == len(ledger_ids)

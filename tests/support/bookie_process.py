@@ -1,4 +1,4 @@
-"""Runs real bookie processes on the loopback interface, in temporary directories."""
+"""Runs a real bookie process on the loopback interface. Tests get theirs from `cluster.Cluster`."""
 
 import contextlib
 import os
@@ -201,28 +201,3 @@ def _holds_files(process: psutil.Process) -> bool:
         )
     except psutil.NoSuchProcess:
         return False
-
-
-@contextlib.contextmanager
-def bookies(
-    uri: str, directory: Path, count: int, settings: Sequence[str] = (), *, first_ledgers: int = 1
-) -> Iterator[list[BookieProcess]]:
-    """Initialize a cluster, yield `count` running bookies, and kill them afterwards."""
-    made = bkctl("cluster", "init", "-u", uri)
-    assert made.returncode == 0, made.stderr
-    started = [
-        BookieProcess(
-            uri, directory / f"bookie-{n}", f"bookie-{n}", settings, ledgers=first_ledgers if n == 1 else 1
-        )
-        for n in range(1, count + 1)
-    ]
-    try:
-        for bookie in started:
-            bookie.start(wait=False)
-        for bookie in started:
-            bookie.wait_ready()
-        yield started
-    finally:
-        for bookie in started:
-            if bookie.process is not None:
-                bookie.kill()

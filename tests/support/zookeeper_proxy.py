@@ -1,23 +1,18 @@
-"""A proxy that parses ZooKeeper requests. Subclasses decide what happens to each request."""
+"""A proxy that holds or fails single ZooKeeper requests. For delays, silence and counts, see `link`."""
 
 import asyncio
-import struct
-from typing import NamedTuple
 
-_OPERATIONS = {1: "create", 15: "create", 2: "delete", 3: "exists", 4: "get", 5: "set"}
-_TRANSACTIONS = (14, 22)  # of writes, and of reads
-_FAILED = -1  # replaces the operation code
+from tests.support.zookeeper_frames import Request as Request
+from tests.support.zookeeper_frames import has_failed, is_transaction, parse_request, read_frame, xid_of
 
-
-class Request(NamedTuple):
-    """A parsed request. `operation` is create, delete, exists, get or set; for a transaction, its first."""
-
-    operation: str
-    path: str
+_OPERATIONS = ("create", "delete", "exists", "get", "set")
 
 
 class ZooKeeperProxy:
-    """A proxy that forwards everything unless a subclass intervenes."""
+    """A proxy that forwards everything unless a subclass intervenes.
+
+    A subclass sees the operations create, delete, exists, get and set, and the first one of a transaction.
+    """
 
     def __init__(self, server: str) -> None:
         self._host, _, port = server.rpartition(":")
@@ -67,17 +62,12 @@ class ZooKeeperProxy:
         if head != b"srvr":  # a frame that opens the session
             writer.write(await reader.readexactly(int.from_bytes(head, "big")))
         while True:
-            frame = await _frame(reader)
-            xid, code = struct.unpack_from(">ii", frame, 4)
-            start, is_transaction = 12, code in _TRANSACTIONS
-            if is_transaction:
-                code, start = struct.unpack_from(">i", frame, 12)[0], 21
-            if code in _OPERATIONS:
-                (size,) = struct.unpack_from(">i", frame, start)
-                request = Request(_OPERATIONS[code], frame[start + 4 : start + 4 + size].decode())
+            frame = await read_frame(reader)
+            request = parse_request(frame)
+            if request.operation in _OPERATIONS:
                 if not await self.on_request(request):
                     return
-                awaited[xid] = request, is_transaction
+                awaited[xid_of(frame)] = request, is_transaction(frame)
             writer.write(frame)
             await writer.drain()
 
@@ -91,18 +81,10 @@ class ZooKeeperProxy:
         is_version = head == b"Zook"  # the response to `srvr` is text
         writer.write(await (reader.readline() if is_version else reader.readexactly(int.from_bytes(head))))
         while True:
-            frame = await _frame(reader)
-            xid, _, error = struct.unpack_from(">iqi", frame, 4)
-            if xid in awaited:
-                request, is_transaction = awaited.pop(xid)
-                failed = error or (is_transaction and struct.unpack_from(">i", frame, 20)[0] == _FAILED)
-                if not await self.on_response(request, done=not failed):
+            frame = await read_frame(reader)
+            if xid_of(frame) in awaited:
+                request, of_transaction = awaited.pop(xid_of(frame))
+                if not await self.on_response(request, done=not has_failed(frame, of_transaction)):
                     return
             writer.write(frame)
             await writer.drain()
-
-
-async def _frame(reader: asyncio.StreamReader) -> bytes:
-    """Read a frame with its length prefix. Raises IncompleteReadError if the connection has ended."""
-    head = await reader.readexactly(4)
-    return head + await reader.readexactly(int.from_bytes(head, "big"))

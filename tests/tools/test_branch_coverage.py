@@ -5,7 +5,7 @@ import sys
 
 import pytest
 
-from tests.support.bookie_process import bookies
+from tests.support.cluster import Cluster
 from tests.support.polling import eventually
 from tools.branch_coverage import PACKAGE, environment, format_table, merge_logs, read_logs
 
@@ -41,7 +41,7 @@ def test_a_process_saves_its_coverage_when_it_exits(tmp_path, monkeypatch, endin
 
 def test_a_bookie_and_its_index_process_save_their_coverage_before_a_kill(tmp_path, monkeypatch):
     monkeypatch.setenv("PYTEST_CURRENT_TEST", "test_index.py::test")
-    with bookies(f"sqlite://{tmp_path}/metadata.db", tmp_path, 1):
+    with Cluster(tmp_path, 1, uri=f"sqlite://{tmp_path}/metadata.db"):
         eventually(lambda: has_run(tmp_path, "storage/rocksdb/process.py", "receive(responses)"))
     assert has_run(tmp_path, "storage/rocksdb/worker.py", "Engine(*arguments)")
 

@@ -7,7 +7,8 @@ import time
 from collections.abc import Sequence
 from pathlib import Path
 
-from tests.support.bookie_process import BookieProcess, bkctl
+from tests.support.bookie_process import BookieProcess
+from tests.support.cluster import Cluster as Bookies
 from tests.support.zookeeper_server import ZooKeeperServer
 from tests.torture.disks import Disk
 from tests.torture.network import HARNESS, Network
@@ -138,11 +139,9 @@ class Cluster:
             self._start_network()
         if self._with["zookeeper"]:
             self._start_zookeeper()
-        made = bkctl("cluster", "init", "-u", self.uri)
-        assert made.returncode == 0, made.stderr
+        cluster = self._exits.enter_context(Bookies(self.directory, settings=self._settings, uri=self.uri))
         for number in range(1, self._count + 1):
-            self._add_bookie(f"bookie-{number}")
-        self._exits.callback(self._kill_bookies)
+            self._add_bookie(cluster, f"bookie-{number}")
         self.restart(*self.bookies)
 
     def _start_network(self) -> None:
@@ -158,17 +157,15 @@ class Cluster:
         self.zookeeper.start()
         self.uri = f"zk+hierarchical://{self.zookeeper.hosts}/torture"
 
-    def _add_bookie(self, name: str) -> None:
+    def _add_bookie(self, cluster: Bookies, name: str) -> None:
         directory = self.directory / name
         if self._with["disks"]:
             self.disks[name] = disk = Disk(self.directory, f"{name}-disk")
-            self._exits.callback(disk.close)
+            cluster.keep(contextlib.closing(disk))
             directory = disk.mount / name
-        bookie = BookieProcess(
-            self.uri,
-            directory,
+        bookie = cluster.add(
             name,
-            self._settings,
+            directory=directory,
             address=self.address(name),
             port=PORT if self.network else 0,
             prefix=self.inside(name),
@@ -176,8 +173,3 @@ class Cluster:
             **self._numbers,
         )
         self.bookies.append(bookie)
-
-    def _kill_bookies(self) -> None:
-        for bookie in self.bookies:
-            if bookie.process is not None:
-                bookie.kill()

@@ -24,7 +24,8 @@ from bkctl.client.bookkeeper import BookKeeper
 from bkctl.metadata.store import MetadataStore
 from bkctl.types import BookieId, LedgerId
 from tests.interop.apache import forget
-from tests.support.bookie_process import BookieProcess, bkctl, bookies
+from tests.support.bookie_process import bkctl
+from tests.support.cluster import Cluster
 from tests.support.zookeeper_server import ZooKeeperServer
 
 BOOKIES = 4
@@ -100,8 +101,9 @@ async def whole(store: MetadataStore, lost: BookieId) -> float:
     return time.monotonic() - began_s
 
 
-async def turn_over(uri: str, home: Path, running: list[BookieProcess], rounds: int, seed: int) -> Clients:
-    """Replace one bookie per round under load, and update `running` accordingly."""
+async def turn_over(cluster: Cluster, rounds: int, seed: int) -> Clients:
+    """Replace one bookie per round under load."""
+    uri, running = cluster.uri, list(cluster)
     async with await BookKeeper.connect(uri, **_PATIENT) as client:
         clients, stop, chosen = Clients(client, seed), asyncio.Event(), random.Random(seed)
         async with asyncio.TaskGroup() as group:
@@ -113,7 +115,7 @@ async def turn_over(uri: str, home: Path, running: list[BookieProcess], rounds: 
                 await asyncio.to_thread(lost.kill)
                 await asyncio.to_thread(forget, uri, lost.name)
                 shutil.rmtree(lost.directory)
-                new = BookieProcess(uri, home / f"new-{number}", f"new-{number}", _SETTINGS)
+                new = cluster.add(f"new-{number}")
                 running.append(new)
                 await asyncio.to_thread(new.start)
                 took_s = await whole(client.metadata, BookieId(lost.name))
@@ -129,16 +131,10 @@ async def turn_over(uri: str, home: Path, running: list[BookieProcess], rounds: 
 
 def run(uri: str, home: Path, rounds: int, seed: int = 0) -> Clients:
     """Run the rounds. Raises AssertionError if an entry is lost or a replica is missing."""
-    with bookies(uri, home, BOOKIES, _SETTINGS) as first:
-        running = [*first]
-        try:
-            clients = asyncio.run(turn_over(uri, home, running, rounds, seed))
-            verified = bkctl("ledger", "verify", *map(str, clients.acked), "-u", uri, timeout_s=_WHOLE_S)
-            assert verified.returncode == 0, (verified.stdout + verified.stderr).decode()
-        finally:
-            for bookie in running:
-                if bookie not in first and bookie.process is not None:
-                    bookie.kill()
+    with Cluster(home, BOOKIES, _SETTINGS, uri=uri) as cluster:
+        clients = asyncio.run(turn_over(cluster, rounds, seed))
+        verified = bkctl("ledger", "verify", *map(str, clients.acked), "-u", uri, timeout_s=_WHOLE_S)
+        assert verified.returncode == 0, (verified.stdout + verified.stderr).decode()
     return clients
 
 

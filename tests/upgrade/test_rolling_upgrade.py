@@ -12,7 +12,8 @@ from pathlib import Path
 import pytest
 
 from bkctl.client import BookKeeper
-from tests.support.bookie_process import READY_S_MAX, BookieProcess
+from tests.support.bookie_process import READY_S_MAX
+from tests.support.cluster import Cluster
 from tests.support.polling import eventually
 from tests.support.ports import free_port
 from tests.upgrade import PREVIOUS_RELEASE
@@ -21,6 +22,7 @@ from tests.upgrade.versions import Version, Writer
 pytestmark = [pytest.mark.zookeeper, pytest.mark.timeout(1800)]
 
 BOOKIES = 4
+SETTINGS = ("autoRecoveryDaemonEnabled=true", "bkctl.journalPieceBytesMin=1", "majorCompactionThreshold=0.95")
 # The test owns the bookie processes, so the command only requests a restart and waits for it.
 RESTART = "sh -c 'touch {bookie}.restart; while test -e {bookie}.restart; do sleep 0.2; done'"
 COMMIT_RECORD_IDS = (-1).to_bytes(8, signed=True) + (-0x10000).to_bytes(8, signed=True)
@@ -33,20 +35,16 @@ def old(tmp_path_factory):
 
 @pytest.fixture
 def cluster(old, zookeeper_server, tmp_path, monkeypatch):
+    """Run old bookies with autorecovery. Half have one ledger directory, so journals become entry logs."""
     uri = f"zk+hierarchical://{zookeeper_server.hosts}/{tmp_path.name}"
     monkeypatch.chdir(tmp_path)  # in the repository, `python -m bkctl` would always be the new version
     monkeypatch.setenv("BKCTL_METADATA_URI", uri)
     monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
     old.run("cluster init")
-    cluster = Cluster(uri, tmp_path)
-    try:
-        for bookie in cluster.bookies.values():
-            start(bookie, old)
+    with Cluster(tmp_path, settings=SETTINGS, uri=uri, initialize=False) as cluster:
+        for n in range(BOOKIES):
+            start(cluster.add(f"b{n}", ledgers=1 + n % 2, port=free_port()), old)
         yield cluster
-    finally:
-        for bookie in cluster.bookies.values():
-            if bookie.process is not None:
-                bookie.kill()
 
 
 def start(bookie, version):
@@ -60,22 +58,11 @@ def payloads(ledger_id):
     return [generator.randbytes(512 * 1024) for _ in range(2 * BOOKIES)]
 
 
-class Cluster:
-    """Bookies with autorecovery. Half of them have one ledger directory, so journals become entry logs."""
+class Rollout:
+    """Moves bookies between versions, and checks the entries that are written meanwhile."""
 
-    def __init__(self, uri, directory):
-        self.uri = uri
-        settings = [
-            "autoRecoveryDaemonEnabled=true",
-            "bkctl.journalPieceBytesMin=1",
-            "majorCompactionThreshold=0.95",
-        ]
-        self.bookies = {
-            f"b{n}": BookieProcess(
-                uri, directory / f"b{n}", f"b{n}", settings, ledgers=1 + n % 2, port=free_port()
-            )
-            for n in range(BOOKIES)
-        }
+    def __init__(self, cluster):
+        self.cluster = cluster
         self.writers = []
         self.unreplicated = []
 
@@ -88,7 +75,7 @@ class Cluster:
                     eventually(lambda: any(self._requests()) or rolling.poll(), "a restart", READY_S_MAX)
                     assert rolling.poll() is None
                     [request] = self._requests()
-                    self._restart(self.bookies[request.stem], version, request.stem in killed)
+                    self._restart(self.cluster[request.stem], version, request.stem in killed)
                     request.unlink()
                 assert rolling.wait(READY_S_MAX) == 0
             finally:
@@ -111,7 +98,7 @@ class Cluster:
 
     async def write_unreplicated(self):
         """Give every bookie fresh entries without another replica, so that no repair can hide their loss."""
-        async with await BookKeeper.connect(self.uri) as client:
+        async with await BookKeeper.connect(self.cluster.uri) as client:
             for _ in range(2):  # one for each ledger directory
                 shape = {"ensemble_size": BOOKIES, "write_quorum_size": 1, "ack_quorum_size": 1}
                 async with await client.create_ledger(**shape) as ledger:
@@ -119,7 +106,7 @@ class Cluster:
                 self.unreplicated.append(ledger.ledger_id)
 
     async def _read_unreplicated(self):
-        async with await BookKeeper.connect(self.uri) as client:
+        async with await BookKeeper.connect(self.cluster.uri) as client:
             for ledger_id in self.unreplicated:
                 reader = await client.open_ledger(ledger_id)
                 intact = [entry.payload async for entry in reader.entries()] == payloads(ledger_id)
@@ -141,36 +128,36 @@ class Cluster:
 
 
 def test_upgrades_and_a_rollback_lose_no_entry_and_end_no_writer(cluster, old):
-    new = Version()
-    names = list(cluster.bookies)
+    new, rollout = Version(), Rollout(cluster)
+    names = [bookie.name for bookie in cluster]
     with ExitStack() as stack:
-        cluster.writers = [
+        rollout.writers = [
             stack.enter_context(Writer(version, quorums).running())
             for version in (old, new)
             for quorums in ("-E 3 -Q 3 -A 2", "-E 3 -Q 2 -A 2")
         ]
-        cluster.switch(names[:2], new)
+        rollout.switch(names[:2], new)
         for version in (old, new):
             version.run("cluster self-test")
             assert len(version.items("bookie list")) == BOOKIES
-        cluster.switch(names[2:], new)
-        asyncio.run(cluster.write_unreplicated())
+        rollout.switch(names[2:], new)
+        asyncio.run(rollout.write_unreplicated())
         new.run("bookie flush --all")
         for name in names[::2]:  # the old version must cope with journals that have become entry logs
             assert any(
                 COMMIT_RECORD_IDS in log.read_bytes() for log in Path(name).glob("ledgers/current/*.log")
             )
 
-        cluster.switch(names, old, killed=names[2:])
-        cluster.check_disks(old)
+        rollout.switch(names, old, killed=names[2:])
+        rollout.check_disks(old)
 
-        cluster.switch(names, new, killed=names[:2])
-        cluster.check_disks(new)
+        rollout.switch(names, new, killed=names[:2])
+        rollout.check_disks(new)
 
-    for writer in cluster.writers:
+    for writer in rollout.writers:
         for version in (old, new):
             assert version.run(f"ledger read {writer.ledger_id} --raw").splitlines() == writer.entries
-    for bookie in cluster.bookies.values():
+    for bookie in cluster:
         assert "gone back in time" not in bookie.log.read_text()
     new.run("cluster wait-healthy --code LEDGERS_UNDERREPLICATED --code DATA_INCOMPLETE --timeout 120")
     new.run("cluster wait-healthy --allow-warnings --timeout 120")

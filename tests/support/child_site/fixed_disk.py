@@ -21,7 +21,7 @@ def statvfs(path: str | os.PathLike[str]) -> os.statvfs_result:
     if not (described := os.environ.get(VARIABLE)):
         return real
     device, total_bytes, free_bytes = map(int, described.split())
-    if os.stat(path).st_dev != device:
+    if os.stat(path).st_dev & 0xFFFFFFFF != device:  # disks.c numbers its volumes in the upper half
         return real
     total, free = total_bytes // real.f_frsize, free_bytes // real.f_frsize
     return os.statvfs_result((real.f_bsize, real.f_frsize, total, free, free, *real[5:]))

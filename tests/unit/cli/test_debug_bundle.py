@@ -9,7 +9,7 @@ import pytest
 
 from bkctl.cli.commands.debug import bundle
 from bkctl.runtime.redaction import redact, secrets_in
-from tests.support.bookie_process import bookies
+from tests.support.cluster import Cluster
 from tests.unit.cli.conftest import Bkctl
 
 
@@ -124,7 +124,7 @@ def test_a_bookie_without_http_has_metrics_too(
 ) -> None:
     monkeypatch.setattr(bundle, "_OF_CLUSTER", ())
     uri, file = f"sqlite://{tmp_path}/metadata.db", tmp_path / "bundle.tar.gz"
-    with bookies(uri, tmp_path, 1):
+    with Cluster(tmp_path, 1, uri=uri):
         assert bkctl("debug", "bundle", "-u", uri, "--to", str(file)).code == 0
     with tarfile.open(file) as archive:
         (name,) = (name for name in archive.getnames() if name.endswith("/metrics/bookie-1.json"))

@@ -13,9 +13,9 @@ from bkctl.metadata.api import ANY_VERSION, SessionState
 from bkctl.operations.metadata.new_cluster import create_cluster
 from bkctl.streams import LogNamespace
 from bkctl.streams.binding import bind_namespace
+from tests.support.link import silent_relay
 from tests.support.oxia_server import OxiaServer
 from tests.support.polling import eventually_async
-from tests.support.silent_relay import silent_relay
 from tests.support.zookeeper_server import ZooKeeperServer
 
 

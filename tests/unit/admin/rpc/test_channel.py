@@ -9,8 +9,8 @@ from bkctl.admin.rpc import channel
 from bkctl.admin.rpc.client import AdminClient
 from bkctl.errors import BookieHandleNotAvailableError
 from bkctl.types import Address
+from tests.support.link import silent_relay
 from tests.support.polling import eventually_async
-from tests.support.silent_relay import silent_relay
 from tests.unit.admin.harness import admin_address, administered_bookie
 
 
