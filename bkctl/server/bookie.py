@@ -8,9 +8,8 @@ Invariants:
   encoded on arrival, travels through the journal as a token, and is sent by `completed`.
 - After each startup, a ledger's first journal record is its master key, so a replay can always open it.
 - The response to a fencing read is sent only after the fence record is durable, even if the read fails.
-- A full write cache or journal queue causes backpressure, not rejection: the bookie stops reading from the
-  connection until there is capacity. Only a directory whose flush makes no progress rejects adds instead,
-  because a client uses one connection for the ledgers of all directories.
+- `admission.decision` decides about every add that is not on the fast path. While a write cache or a journal
+  queue is full, the bookie stops reading from the connection.
 - A ledger's first normal add after startup waits for the metadata store (see `fence_check`). So does every
   add to a fenced ledger, because some of its entries must still be stored.
 - `life_cycle` decides what a request may do with an id that is retained, deleted or reused.
@@ -21,8 +20,6 @@ Invariants:
 from collections.abc import Callable, Sequence
 from copy import copy
 from functools import partial
-from hmac import compare_digest
-from typing import Protocol
 from weakref import ref
 
 from bkctl.errors import (
@@ -30,7 +27,6 @@ from bkctl.errors import (
     IncorrectParameterError,
     LedgerFencedError,
     NoSuchLedgerError,
-    UnauthorizedAccessError,
     WriteError,
     WriteOnReadOnlyBookieError,
 )
@@ -40,7 +36,17 @@ from bkctl.formats.ledger_identity import is_same, updated_identity
 from bkctl.formats.recovery_adds import RecoveryAdds
 from bkctl.formats.request_v2 import HIGH_PRIORITY, RECOVERY_ADD
 from bkctl.formats.result_code import ResultCode, code_of_error
-from bkctl.server.admission.backpressure import Backpressure, Pausable
+from bkctl.server.admission.backpressure import Backpressure
+from bkctl.server.admission.decision import (
+    OFFLINE,
+    READ_ONLY,
+    UNRESPONSIVE,
+    Action,
+    Add,
+    check_access,
+    check_fence,
+    decide,
+)
 from bkctl.server.admission.fence_check import ACCEPT_ALL, FenceCheck
 from bkctl.server.admission.overwrite_check import HeldAdd, Lookup, OverwriteCheck
 from bkctl.server.admission.redundant_adds import RedundantAdds
@@ -49,6 +55,7 @@ from bkctl.server.gc.removals import Removals
 from bkctl.server.lac_waiters import LacWaiters
 from bkctl.server.life_cycle.table import Request
 from bkctl.server.life_cycle.tracker import LifeCycles, RemovalHistory
+from bkctl.server.peer import Peer
 from bkctl.server.statistics import BookieStatistics
 from bkctl.storage.directory_storage import DirectoryStorage, LedgerDescriptor
 from bkctl.storage.journal.writer import Journal
@@ -57,32 +64,8 @@ from bkctl.types import LedgerId
 from bkctl.wire.add_run import end_of_same, first_add, rejected_responses, split_first_add, take_add_run
 
 _DIRECT_PEERS_MAX = 4  # sending to this many directly is cheaper than waking the event loop
-_READ_ONLY = "this bookie is read-only"
-_OFFLINE = "the directory of ledger {} is offline on this bookie"
-_UNRESPONSIVE = "the directory of ledger {} does not respond on this bookie"
 _FIRST_ENTRY_IDS = 32  # a writer's first add to a bookie has a lower id, unless the ensemble is larger
 _SIZE_BYTES = 4  # the size field that precedes an entry in the write cache
-
-
-class Peer(Pausable, Protocol):
-    """The client connection that a request came from."""
-
-    closed: bool
-    version2: bool  # set permanently once the peer has sent a v2 frame
-
-    def send(self, data: bytes) -> None: ...
-
-    def send_whole(self, data: bytes) -> bool:
-        """Send a short response completely or not at all, from any thread.
-
-        Returns False if nothing was sent, in which case the event loop must send it.
-        """
-
-    def drop(self) -> None:
-        """Close the connection at once."""
-
-    async def writable(self) -> None:
-        """Wait until the peer has consumed enough of its responses, or has disconnected."""
 
 
 AddResponses = tuple[Peer, bytes, int, int]
@@ -134,7 +117,7 @@ class Bookie:
         self.limit_adds = self.backpressure.limit_adds
         self.resume_writers = self.backpressure.resume_writers
         self.when_capacity_available = self.backpressure.when_capacity_available
-        self.overwrites = OverwriteCheck[Peer](
+        self.overwrites = OverwriteCheck(
             overwrite_lookup,
             held_bytes_max=queued_bytes_max,
             when_capacity_available=self.when_capacity_available,
@@ -142,7 +125,7 @@ class Bookie:
         )
         self.removals = Removals(self._leave_fast_path)
         self.life_cycles = LifeCycles(storage, history, self.removals, self._now_ns)
-        self._redundant_adds = RedundantAdds(overwrite_lookup, self.life_cycles)
+        self.redundant_adds = RedundantAdds(overwrite_lookup, self.life_cycles)
         self.lac_waiters = LacWaiters()
         self.received_adds = 0  # by `process_adds`
         self._single_adds = 0  # by `add_entry`
@@ -175,84 +158,80 @@ class Bookie:
         """
         if self.storage.directory_for(ledger_id).offline:
             self._on_offline_ledger(ledger_id)
-            raise WriteOnReadOnlyBookieError(_OFFLINE.format(ledger_id))
+            raise WriteOnReadOnlyBookieError(OFFLINE.format(ledger_id))
+
+    def _open_for_repair(self, ledger_id: int, master_key: bytes) -> LedgerDescriptor:
+        """Open a ledger for a fence or a LAC. Raises UnauthorizedAccessError, or WriteError if retained."""
+        self._unknown_ledgers.admit(ledger_id)
+        if error := check_access(self, Request.REPAIR, ledger_id, master_key):
+            raise copy(error)  # a copy avoids a reference cycle through this frame
+        return self._open_or_create(ledger_id, master_key)
 
     def _open_or_create(self, ledger_id: int, master_key: bytes) -> LedgerDescriptor:
-        """Return the ledger if the master key matches, creating an unknown ledger with this key.
-
-        Raises UnauthorizedAccessError, or WriteError if the ledger is retained.
-        """
-        _check_ledger_id(ledger_id)
+        """Return a ledger after `check_access`, creating an unknown one with this key."""
         descriptor = self.storage.ledger(ledger_id)
         if descriptor is None:
-            self.life_cycles.require(Request.REPAIR, ledger_id)
             identity = self._on_new_ledger(ledger_id)
             descriptor = self.storage.directory_for(ledger_id).create_ledger(ledger_id, master_key, identity)
             descriptor.directory.set_initial_entry_id(descriptor, -1)
-            return descriptor
-        if not compare_digest(descriptor.master_key, master_key):
-            if any(descriptor.master_key):
-                raise UnauthorizedAccessError(f"wrong master key for ledger {ledger_id}")
+        elif descriptor.master_key != master_key:
             descriptor.directory.set_master_key(descriptor, master_key)  # a rebuilt index has no keys
             descriptor.key_journaled = False
         return descriptor
 
-    def _ledger_for_add(
-        self,
-        peer: Peer | None,
-        ledger_id: int,
-        master_key: bytes,
-        entry_id: int,
-        *,
-        recovery: bool,
-        high_priority: bool,
-    ) -> LedgerDescriptor:
-        """Return the ledger if it accepts this entry.
-
-        Its `writer_checked` then indicates whether it also accepts all other normal adds.
-
-        Raises:
-            BookKeeperError: The entry is rejected.
-            FenceCheckPendingError: The ledger's metadata must be read first.
-        """
+    def _ready_ledger(
+        self, ledger_id: int, master_key: bytes, entry_id: int, recovery: bool
+    ) -> LedgerDescriptor | None:
+        """Return the ledger if it is already open for this add, as it is for all adds but the first."""
         descriptor = self.storage.ledger(ledger_id)
-        if entry_id < _FIRST_ENTRY_IDS and descriptor is not None and not recovery:
+        if descriptor is None:
+            return None
+        if entry_id < _FIRST_ENTRY_IDS and not recovery:
             # If the entry ids begin again, this may be the writer of a new ledger with the same id.
             descriptor.writer_checked &= entry_id > descriptor.highest_entry_id
-        if (
-            descriptor is not None
-            and descriptor.ready_for(master_key)
-            and descriptor.directory.accepts_adds
-            and not self.read_only
-        ):
-            return descriptor  # the fast path, for all adds but the first
-        _check_ledger_id(ledger_id)
-        self.require_online(ledger_id)
-        directory = self.storage.directory_for(ledger_id)
-        urgent = high_priority and self.recovery_adds(directory) is RecoveryAdds.ALL
-        if (self.read_only or not directory.accepts_adds) and not urgent:
-            raise WriteOnReadOnlyBookieError(_READ_ONLY)
-        if recovery or (descriptor is not None and descriptor.writer_checked):
-            return self._open_or_create(ledger_id, master_key)
-        self.life_cycles.require(Request.ADD, ledger_id)
-        if descriptor is not None and any(descriptor.master_key):
-            self._open_or_create(ledger_id, master_key)  # rejects a wrong key without a metadata read
-        verdict = ACCEPT_ALL if self.fence_check is None else self.fence_check.check(LedgerId(ledger_id))
-        if verdict.master_key is not None and not compare_digest(verdict.master_key, master_key):
-            raise UnauthorizedAccessError(f"wrong master key for ledger {ledger_id}")
-        rejection = verdict.rejection
-        if descriptor is not None and descriptor.fenced:
-            rejection = LedgerFencedError(f"ledger {ledger_id} is fenced")
-        elif descriptor is not None and descriptor.limbo:  # this error triggers an ensemble change
-            rejection = rejection or WriteError(f"entries of ledger {ledger_id} may have been lost here")
-        if rejection is not None and not verdict.belongs_here(entry_id):
-            raise copy(rejection)  # a copy avoids a reference cycle through this frame
-        descriptor = self._open_or_create(ledger_id, master_key)
-        descriptor.writer_checked = rejection is None
-        self.removals.postpone(ledger_id)
-        if verdict.identity is not None and peer is not None:
-            self._note_writer(peer, descriptor, verdict.identity, verdict.first_entry_id)
-        return descriptor
+        if descriptor.ready_for(master_key) and descriptor.directory.accepts_adds and not self.read_only:
+            return descriptor
+        return None
+
+    def _admit(self, add: Add) -> tuple[Action, LedgerDescriptor]:
+        """Return what to do with an add, and its ledger. Apply backpressure if it has to wait.
+
+        Raises:
+            BookKeeperError: The add is rejected.
+            FenceCheckPendingError: The ledger's metadata must be read first.
+        """
+        decision = decide(self, add)
+        if decision is Action.AWAIT_FENCE_CHECK:
+            check = self.fence_check
+            add.verdict = ACCEPT_ALL if check is None else check.check(LedgerId(add.ledger_id))
+            decision = decide(self, add)
+        if decision is Action.AWAIT_OPENING:
+            self._open_for_add(add)
+            decision = decide(self, add)
+        if isinstance(decision, BookKeeperError):
+            if add.ledger_id >= 0 and self.storage.directory_for(add.ledger_id).offline:
+                self._on_offline_ledger(add.ledger_id)
+            raise copy(decision)  # a copy avoids a reference cycle through this frame
+        assert add.ledger is not None
+        if decision is Action.AWAIT_CAPACITY:
+            if add.peer is None or add.was_held:  # the caller retries; see `when_capacity_available`
+                self._request_checkpoint()
+            else:
+                self.backpressure.wait_for_write_cache(add.peer, add.ledger.directory, add.record_bytes)
+        elif decision is Action.AWAIT_MEMORY and add.peer is not None:
+            self.backpressure.pause(add.peer)
+        return decision, add.ledger
+
+    def _open_for_add(self, add: Add) -> None:
+        """Open the add's ledger, and record what the fence check has shown about its writer."""
+        known = self.storage.ledger(add.ledger_id)
+        add.ledger = descriptor = self._open_or_create(add.ledger_id, add.master_key)
+        if (verdict := add.verdict) is not None:
+            descriptor.writer_checked = check_fence(known, verdict.rejection) is None
+            add.belongs_here = not descriptor.writer_checked
+            self.removals.postpone(add.ledger_id)
+            if verdict.identity is not None and add.peer is not None:
+                self._note_writer(add.peer, descriptor, verdict.identity, verdict.first_entry_id)
 
     def _leave_fast_path(self, ledger_id: int) -> None:
         """Have a ledger's next add checked, because a new ledger may take the id during its deletion."""
@@ -289,13 +268,6 @@ class Bookie:
             return RecoveryAdds.ALL
         return RecoveryAdds.STORED if directory.confirms_recovery_adds else RecoveryAdds.NONE
 
-    def _ledger_without_space(self, ledger_id: int) -> LedgerDescriptor | None:
-        """Return the ledger if it is stored here, and only its redundant recovery adds succeed."""
-        descriptor = self.storage.ledger(ledger_id)
-        if descriptor is None or self.recovery_adds(descriptor.directory) is not RecoveryAdds.STORED:
-            return None
-        return descriptor
-
     def delete_ledger(self, ledger_id: int) -> None:
         """Delete a ledger that is no longer placed on this bookie, and wake its long polls."""
         if (descriptor := self.storage.ledger(ledger_id)) is not None:
@@ -326,25 +298,24 @@ class Bookie:
             raise IncorrectParameterError("negative entry id")
         record_bytes, flags, master_key, ledger_id, entry_id = first
         recovery = flags & RECOVERY_ADD != 0
-        if recovery and self._ledger_without_space(ledger_id) is not None:
-            return self._add_first(peer, buffer, position, end, flags, master_key)
-        descriptor = self._ledger_for_add(
-            peer, ledger_id, master_key, entry_id, recovery=recovery, high_priority=flags & HIGH_PRIORITY != 0
-        )
-        may_replace = entry_id <= descriptor.highest_entry_id and not recovery
-        if may_replace or (
-            descriptor.watched and (recovery or self.overwrites.is_watching(peer, descriptor))
+        descriptor = self._ready_ledger(ledger_id, master_key, entry_id, recovery)
+        if (
+            descriptor is None
+            or entry_id <= descriptor.highest_entry_id
+            or descriptor.watched
+            or not descriptor.directory.has_capacity(record_bytes)
         ):
-            return self._add_first(peer, buffer, position, end, flags, master_key)
-        if not (descriptor.writer_checked or recovery):  # the ledger accepts only some entries
-            assert self.fence_check is not None
-            belongs_here = self.fence_check.check(LedgerId(ledger_id)).belongs_here
-            end = end_of_same(buffer, position, end, belongs_here)
+            urgent = flags & HIGH_PRIORITY != 0
+            add = Add(peer, ledger_id, entry_id, master_key, None, record_bytes, recovery, urgent, descriptor)
+            action, descriptor = self._admit(add)
+            if action is Action.AWAIT_SPLIT:
+                return self._add_first(peer, buffer, position, end, add)
+            if action is not Action.STORE:
+                return position
+            if add.verdict is not None and add.belongs_here:  # the ledger accepts only some entries
+                end = end_of_same(buffer, position, end, add.verdict.belongs_here)
         directory = descriptor.directory
         cache = directory.active
-        if not directory.has_capacity(record_bytes):
-            self._wait_for_capacity(peer, descriptor, record_bytes)
-            return position
         if record_bytes > cache.capacity:
             cache.enlarge_for(record_bytes)
         start = cache.used
@@ -379,18 +350,16 @@ class Bookie:
         self.backpressure.note_added(peer, descriptor)
         return stop
 
-    def _add_first(
-        self, peer: Peer, buffer: bytearray, position: int, end: int, flags: int, master_key: bytes
-    ) -> int:
+    def _add_first(self, peer: Peer, buffer: bytearray, position: int, end: int, add: Add) -> int:
         """Process only the first add of a run, and return the position as `process_adds` does."""
         entry, response, stop = split_first_add(buffer, position, end)
         taken = self.add_entry(
             peer,
-            master_key,
+            add.master_key,
             entry,
             response,
-            recovery=flags & RECOVERY_ADD != 0,
-            high_priority=flags & HIGH_PRIORITY != 0,
+            recovery=add.recovery,
+            high_priority=add.high_priority,
             deferred_sync=False,
         )
         return stop if taken else position
@@ -413,118 +382,60 @@ class Bookie:
         Raises:
             BookKeeperError: The entry is rejected.
         """
-        ledger_id, entry_id, lac, _length = ENTRY_HEADER.unpack_from(entry)
+        ledger_id, entry_id, _lac, _length = ENTRY_HEADER.unpack_from(entry)
         if entry_id < 0:
             raise IncorrectParameterError(f"negative entry id {entry_id}")
-        if recovery and high_priority and (full := self._ledger_without_space(ledger_id)) is not None:
-            self._acknowledge_if_redundant(
-                full, master_key, entry_id, entry, (peer, response, self._now_ns(), 1)
-            )
-            return True
-        descriptor = self._ledger_for_add(
-            peer, ledger_id, master_key, entry_id, recovery=recovery, high_priority=high_priority
-        )
-        # No force request follows a recovery add, or an entry that arrives after its writer has finished.
-        deferred = deferred_sync and not recovery and descriptor.writer_checked
         record_bytes = _SIZE_BYTES + len(entry)
-        if not descriptor.directory.has_capacity(record_bytes):
-            self._wait_for_capacity(peer, descriptor, record_bytes)
-            return False
+        ready = self._ready_ledger(ledger_id, master_key, entry_id, recovery)
+        add = Add(peer, ledger_id, entry_id, master_key, entry, record_bytes, recovery, high_priority, ready)
+        action, descriptor = self._admit(add)
+        # No force request follows a recovery add, or an entry that arrives after its writer has finished.
+        deferred = deferred_sync and not recovery and not add.belongs_here
         token = peer, response, self._now_ns() - self.statistics.coalescing_wait_ns, 1
-        if recovery:
-            self.statistics.recovery_adds += 1
-            self.statistics.recovery_bytes += record_bytes
-        elif self.overwrites.must_hold(peer, descriptor, entry_id, entry):
-            return self._hold(descriptor, entry_id, entry, token, deferred)
-        self._put(descriptor, entry_id, lac, entry, token, deferred)
-        self._single_adds += 1
-        self.statistics.adds.size_bytes += record_bytes
-        self.backpressure.note_added(peer, descriptor)
-        return True
-
-    def _acknowledge_if_redundant(
-        self,
-        descriptor: LedgerDescriptor,
-        master_key: bytes,
-        entry_id: int,
-        entry: bytes,
-        token: AddResponses,
-    ) -> None:
-        """Respond to a recovery add for which there is no space. Raises BookKeeperError."""
-        self._open_or_create(descriptor.ledger_id, master_key)
-        if self._redundant_adds.held_bytes > self.backpressure.queued_bytes_max:
-            raise WriteOnReadOnlyBookieError(_READ_ONLY)
-
-        def respond(is_redundant: bool) -> None:
-            if is_redundant and self.high_priority_writes:
-                self._single_adds += 1
-                self.statistics.recovery_adds += 1
-                self._journal_of(descriptor.ledger_id).append((), token)  # the entry may not be synced yet
-            else:
-                self._reject(token, WriteOnReadOnlyBookieError(_READ_ONLY))
-
-        self._redundant_adds.check(descriptor, entry_id, entry, respond)
-
-    def _hold(
-        self, descriptor: LedgerDescriptor, entry_id: int, entry: bytes, token: AddResponses, deferred: bool
-    ) -> bool:
-        """Pass an add to the overwrite check. Return False if the peer was paused instead."""
-        peer = token[0]
-        if not self.overwrites.has_capacity(peer, descriptor):
-            if descriptor.directory.rejects_when_full:
-                raise WriteOnReadOnlyBookieError(_UNRESPONSIVE.format(descriptor.ledger_id))
-            self.backpressure.pause(peer)
-            return False
-        belongs_here = not descriptor.writer_checked
-        store = partial(self._store_held, descriptor, entry, token, deferred, belongs_here=belongs_here)
-        self.overwrites.hold(peer, descriptor, HeldAdd(entry_id, entry, store, partial(self._reject, token)))
-        return True
-
-    def _store_held(
-        self,
-        descriptor: LedgerDescriptor,
-        entry: bytes,
-        token: AddResponses,
-        deferred: bool,
-        *,
-        belongs_here: bool,
-    ) -> bool:
-        """Store a held add, or reject it because of a later event. Return False if there is no capacity."""
-        ledger_id, entry_id, lac, _length = ENTRY_HEADER.unpack_from(entry)
-        directory, record_bytes = descriptor.directory, _SIZE_BYTES + len(entry)
-        if descriptor.fenced and not belongs_here:
-            self._reject(token, LedgerFencedError(f"ledger {ledger_id} is fenced"))
-        elif descriptor.limbo and not belongs_here:
-            self._reject(token, WriteError(f"entries of ledger {ledger_id} may have been lost here"))
-        elif not (directory.accepts_adds or directory.accepts_recovery_adds):
-            self._reject(token, WriteOnReadOnlyBookieError(_READ_ONLY))
-        elif directory.has_capacity(record_bytes):
-            self._put(descriptor, entry_id, lac, entry, token, deferred)
-            self._single_adds += 1
-            self.statistics.adds.size_bytes += record_bytes
-            self.backpressure.note_added(token[0], descriptor)
-        elif directory.rejects_when_full:
-            self._reject(token, WriteOnReadOnlyBookieError(_UNRESPONSIVE.format(ledger_id)))
+        if action is Action.STORE:
+            self._store(add, token, deferred)
+        elif action is Action.AWAIT_OVERWRITE_CHECK:
+            store, reject = partial(self._store_held, add, token, deferred), partial(self._reject, token)
+            self.overwrites.hold(peer, descriptor, HeldAdd(entry_id, entry, store, reject))
+        elif action is Action.AWAIT_REDUNDANCY_CHECK:
+            respond = partial(self._acknowledge_if_redundant, ledger_id, (peer, response, self._now_ns(), 1))
+            self.redundant_adds.check(descriptor, entry_id, entry, respond)
         else:
-            self._request_checkpoint()
             return False
         return True
+
+    def _acknowledge_if_redundant(self, ledger_id: int, token: AddResponses, is_redundant: bool) -> None:
+        """Respond to a recovery add for which there is no space."""
+        if is_redundant and self.high_priority_writes:
+            self._single_adds += 1
+            self.statistics.recovery_adds += 1
+            self._journal_of(ledger_id).append((), token)  # the entry may not be synced yet
+        else:
+            self._reject(token, WriteOnReadOnlyBookieError(READ_ONLY))
+
+    def _store_held(self, add: Add, token: AddResponses, deferred: bool) -> bool:
+        """Store a held add, or reject it because of a later event. Return False if there is no capacity."""
+        add.was_held = True
+        try:
+            action, _descriptor = self._admit(add)
+        except BookKeeperError as error:
+            self._reject(token, error)
+            return True
+        if action is Action.STORE:
+            self._store(add, token, deferred)
+        return action is Action.STORE
 
     def _reject(self, token: AddResponses, error: BookKeeperError) -> None:
         peer, response, _received_ns, _count = token
         self.statistics.adds.count_failure(error)
         peer.send(rejected_responses(response, code_of_error(error)))
 
-    def _put(
-        self,
-        descriptor: LedgerDescriptor,
-        entry_id: int,
-        lac: int,
-        entry: bytes,
-        token: Token,
-        deferred: bool,
-    ) -> None:
-        """Write one entry to the write cache, which must have capacity, and to the journal."""
+    def _store(self, add: Add, token: Token, deferred: bool) -> None:
+        """Write an admitted entry to the write cache and the journal, and count it if a client sent it."""
+        descriptor, entry = add.ledger, add.entry
+        assert descriptor is not None
+        assert entry is not None
+        _ledger_id, entry_id, lac, _length = ENTRY_HEADER.unpack_from(entry)
         cache = descriptor.directory.active
         start = cache.used
         stored = cache.put(descriptor.ledger_id, entry_id, entry)
@@ -536,6 +447,15 @@ class Bookie:
             self.overwrites.note_stored(descriptor, entry_id)
         self.raise_lac(descriptor, lac)
         self._journal(descriptor, (cache.view[start : cache.used],), token, deferred=deferred, start=start)
+        if add.peer is not None:
+            self._single_adds += 1
+            self.statistics.adds.size_bytes += add.record_bytes
+            if add.recovery:
+                self.statistics.recovery_adds += 1
+                self.statistics.recovery_bytes += add.record_bytes
+            self.backpressure.note_added(add.peer, descriptor)
+        elif cache.half_full:
+            self._request_checkpoint()
 
     def store_replica(
         self, ledger_id: int, master_key: bytes, entry: bytes, then: Callable[[], None]
@@ -545,22 +465,14 @@ class Bookie:
         Returns False if there is no capacity; see `when_capacity_available`. Raises BookKeeperError if the
         entry is rejected.
         """
-        _ledger_id, entry_id, lac, _length = ENTRY_HEADER.unpack_from(entry)
-        descriptor = self._ledger_for_add(
-            None, ledger_id, master_key, entry_id, recovery=True, high_priority=True
+        entry_id, record_bytes = ENTRY_HEADER.unpack_from(entry)[1], _SIZE_BYTES + len(entry)
+        add = Add(
+            None, ledger_id, entry_id, master_key, entry, record_bytes, recovery=True, high_priority=True
         )
-        queued_bytes = self._journal_of(ledger_id).queued_bytes
-        record_bytes = _SIZE_BYTES + len(entry)
-        if queued_bytes > self.backpressure.queued_bytes_max or not descriptor.directory.has_capacity(
-            record_bytes
-        ):
-            _check_record_size(record_bytes)
-            self._request_checkpoint()
-            return False
-        self._put(descriptor, entry_id, lac, entry, then, deferred=False)
-        if descriptor.directory.active.half_full:
-            self._request_checkpoint()
-        return True
+        action, _descriptor = self._admit(add)
+        if action is Action.STORE:
+            self._store(add, then, deferred=False)
+        return action is Action.STORE
 
     def raise_lac(self, descriptor: LedgerDescriptor, lac: int) -> None:
         """Advance the ledger's LAC to `lac` if that is higher, and wake its long polls."""
@@ -631,12 +543,6 @@ class Bookie:
 
     def _journal_of(self, ledger_id: int) -> Journal:
         return self._journals[ledger_id % len(self._journals)]
-
-    def _wait_for_capacity(self, peer: Peer, descriptor: LedgerDescriptor, record_bytes: int) -> None:
-        _check_record_size(record_bytes)
-        if descriptor.directory.rejects_when_full:
-            raise WriteOnReadOnlyBookieError(_UNRESPONSIVE.format(descriptor.ledger_id))
-        self.backpressure.wait_for_write_cache(peer, descriptor.directory, record_bytes)
 
     # -- responses -------------------------------------------------------------------------------
 
@@ -721,8 +627,7 @@ class Bookie:
         except NoSuchLedgerError:
             if ledger_id not in self._fencing:  # otherwise, the tombstone's fence is not durable yet
                 raise
-        self._unknown_ledgers.admit(ledger_id)
-        descriptor = self._open_or_create(ledger_id, master_key)
+        descriptor = self._open_for_repair(ledger_id, master_key)
         waiting = self._fencing.get(ledger_id)
         if waiting is not None:
             waiting.append(then)
@@ -749,10 +654,9 @@ class Bookie:
         Raises WriteOnReadOnlyBookieError, UnauthorizedAccessError or TooManyRequestsError.
         """
         if self.read_only:
-            raise WriteOnReadOnlyBookieError(_READ_ONLY)
+            raise WriteOnReadOnlyBookieError(READ_ONLY)
         self.require_online(ledger_id)
-        self._unknown_ledgers.admit(ledger_id)
-        descriptor = self._open_or_create(ledger_id, master_key)
+        descriptor = self._open_for_repair(ledger_id, master_key)
         descriptor.directory.set_explicit_lac(descriptor, body)
         record = journal_format.explicit_lac_record(ledger_id, body)
         is_journaled = self._journal_version >= journal_format.VERSION_EXPLICIT_LAC
@@ -772,7 +676,7 @@ class Bookie:
         self.require_online(ledger_id)
         descriptor = self.storage.ledger(ledger_id)
         if descriptor is None and self.storage.directory_for(ledger_id).unresponsive:
-            raise WriteError(_UNRESPONSIVE.format(ledger_id))
+            raise WriteError(UNRESPONSIVE.format(ledger_id))
         if descriptor is not None and descriptor.limbo:
             raise LedgerFencedError(f"entries of ledger {ledger_id} may have been lost here")
         self.sync_journal(ledger_id, then)
@@ -781,15 +685,3 @@ class Bookie:
         """Call `then` once the ledger's journal has synced all queued records."""
         self._journal_of(ledger_id).append((), then)
         self.release_appends()
-
-
-def _check_record_size(record_bytes: int) -> None:
-    if record_bytes > journal_format.RECORD_BYTES_MAX:  # a replay would reject it as corrupt
-        raise IncorrectParameterError(
-            f"a record of {record_bytes} bytes exceeds the limit of {journal_format.RECORD_BYTES_MAX}"
-        )
-
-
-def _check_ledger_id(ledger_id: int) -> None:
-    if ledger_id < 0:
-        raise IncorrectParameterError(f"negative ledger id {ledger_id}")

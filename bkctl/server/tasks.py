@@ -2,10 +2,12 @@
 
 import asyncio
 import logging
-from collections.abc import Callable, Coroutine
-from typing import Any
+from collections.abc import Awaitable, Callable, Coroutine
+from typing import Any, Generic, TypeVar
 
 log = logging.getLogger(__name__)
+
+_Item = TypeVar("_Item")
 
 Spawn = Callable[[Coroutine[Any, Any, None]], asyncio.Task[None]]
 """Runs a task until it ends or the bookie stops; see `BookieTasks.spawn`."""
@@ -40,3 +42,25 @@ class BookieTasks:
         self._tasks.discard(task)
         if not task.cancelled() and (error := task.exception()) is not None:
             self.fail(error)
+
+
+class BatchQueue(Generic[_Item]):
+    """Passes items to `serve` in a background task. Those that arrive meanwhile form the next batch."""
+
+    def __init__(self, spawn: Spawn, serve: Callable[[list[_Item]], Awaitable[None]]) -> None:
+        self._spawn = spawn
+        self._serve = serve
+        self._items: list[_Item] = []
+        self._is_running = False
+
+    def put(self, item: _Item) -> None:
+        self._items.append(item)
+        if not self._is_running:
+            self._is_running = True
+            self._spawn(self._run())
+
+    async def _run(self) -> None:
+        while self._items:
+            batch, self._items = self._items, []
+            await self._serve(batch)
+        self._is_running = False  # not after an error or a cancellation, because the bookie is stopping

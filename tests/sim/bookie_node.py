@@ -159,7 +159,9 @@ class _Directory(DirectoryStorage):
         return b"", 0
 
 
-class _Storage(LedgerStorage):
+class MemoryStorage(LedgerStorage):
+    """One directory without files."""
+
     def __init__(self) -> None:
         self.directories = (_Directory(),)
         self.shared_pool = InlineExecutor()  # type: ignore[assignment]
@@ -270,7 +272,7 @@ class BookieNode:
         self.incarnation += 1
         self._requests = None
         self.journal = SimJournal(self, journal)
-        self.storage = _Storage()
+        self.storage = MemoryStorage()
         self.bookie = self.make_bookie()
         self.bookie.read_only = self.read_only
         apply_loss_action(self.storage, self.ledger_id, self.trace)

@@ -6,23 +6,12 @@ bookie does not read from its connection meanwhile.
 
 import math
 from collections.abc import Callable, Sequence
-from typing import Protocol
 
+from bkctl.server.peer import Pausable, PausedPeers
 from bkctl.server.statistics import BookieStatistics
 from bkctl.storage.directory_storage import DirectoryStorage, LedgerDescriptor
 from bkctl.storage.journal.writer import Journal
 from bkctl.storage.ledger_storage import LedgerStorage
-
-_NO_CAPACITY, _THROTTLED = "no capacity", "throttled"  # pause reasons
-
-
-class Pausable(Protocol):
-    """A client connection whose requests can wait."""
-
-    def pause(self, reason: str) -> None:
-        """Stop processing this peer's requests until `resume` has been called for every reason."""
-
-    def resume(self, reason: str) -> None: ...
 
 
 class Backpressure:
@@ -50,20 +39,24 @@ class Backpressure:
         self._journals = journals
         self._statistics = statistics
         self._request_checkpoint = request_checkpoint
-        self._paused: dict[Pausable, None] = {}  # in the order in which they resume
-        self._throttled: dict[Pausable, None] = {}  # likewise, for `limit_adds`
+        self._paused = PausedPeers("no capacity")
+        self._throttled = PausedPeers("throttled")  # by `limit_adds`
         self._callbacks: list[Callable[[], None]] = []
         self._added_bytes_max = math.inf
 
     @property
     def blocked_writers(self) -> int:
         """The number of peers that wait for capacity in a write cache, in a journal queue or on a disk."""
-        return len(self._paused.keys() | self._throttled.keys())
+        return len(self._paused.peers | self._throttled.peers)
+
+    def is_journal_full(self, ledger_id: int) -> bool:
+        """Return whether the queue of the ledger's journal exceeds its limit."""
+        return self._journals[ledger_id % len(self._journals)].queued_bytes > self.queued_bytes_max
 
     def pause(self, peer: Pausable) -> None:
         """Pause a peer until the next `resume_writers`."""
-        self._paused[peer], self.is_waiting = None, True
-        peer.pause(_NO_CAPACITY)
+        self.is_waiting = True
+        self._paused.pause(peer)
 
     def when_capacity_available(self, again: Callable[[], None]) -> None:
         """Call `again` once, at the next `resume_writers`."""
@@ -86,26 +79,21 @@ class Backpressure:
             self.pause(peer)
             journal.append((), _nothing)  # the journal thread may have missed that a peer is waiting
         if self._statistics.adds.size_bytes > self._added_bytes_max:
-            self._throttled[peer] = None
-            peer.pause(_THROTTLED)
+            self._throttled.pause(peer)
 
     def limit_adds(self, added_bytes_max: float) -> None:
         """Pause each peer after its next add while the total size of all adds exceeds this limit."""
         self._added_bytes_max = added_bytes_max
         if self._statistics.adds.size_bytes <= added_bytes_max:
-            throttled, self._throttled = self._throttled, {}
-            for peer in throttled:
-                peer.resume(_THROTTLED)
+            self._throttled.resume_all()
 
     def resume_writers(self) -> None:
         """Resume the paused peers and callbacks, after a write cache rotated or a journal queue drained."""
-        paused, self._paused = self._paused, {}
-        for peer in paused:
-            peer.resume(_NO_CAPACITY)
+        self._paused.resume_all()
         callbacks, self._callbacks = self._callbacks, []
         for again in callbacks:
             again()
-        self.is_waiting = bool(self._paused or self._callbacks)
+        self.is_waiting = bool(self._paused.peers or self._callbacks)
 
     def resume_if_drained(self) -> None:
         """Resume the writers if all journal queues and write caches have enough capacity."""

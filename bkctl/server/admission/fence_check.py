@@ -30,18 +30,16 @@ Upstream makes no such check, and trusts the first master key that it receives.
 import math
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Protocol
 
 from bkctl.errors import BookKeeperError, LedgerFencedError, WriteError
 from bkctl.formats.announced_spare import is_announced
 from bkctl.formats.entry import master_key
 from bkctl.formats.ledger_identity import identity_of
 from bkctl.quorum.schedule import RoundRobinSchedule
+from bkctl.server.peer import Pausable, PausedPeers
 from bkctl.types import BookieId, BookieIndex, EntryId, LedgerId, LedgerMetadata, MetadataState
 
 _HELD_OVERHEAD_BYTES = 4096  # memory charged per held add, for its lookup and bookkeeping
-_TOO_MUCH_HELD = "adds of unchecked ledgers"  # pause reason
-_THROTTLED = "throttled adds of unchecked ledgers"  # pause reason
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,14 +76,6 @@ ACCEPT_ALL = AddVerdict()
 
 VerdictCallback = Callable[[AddVerdict], None]
 """Receives the verdict once it is known. It is called once, on the event loop."""
-
-
-class Pausable(Protocol):
-    """A connection that can be paused for backpressure."""
-
-    def pause(self, reason: str) -> None: ...
-
-    def resume(self, reason: str) -> None: ...
 
 
 class FenceCheckPendingError(Exception):
@@ -162,8 +152,8 @@ class FenceCheck:
         self._held_bytes_max = held_bytes_max
         self._held_bytes = 0  # including the overhead
         self._held: dict[LedgerId, list[tuple[int, Callable[[], None]]]] = {}  # (size, retry) of each add
-        self._paused: dict[Pausable, None] = {}  # in the order in which they resume
-        self._throttled: dict[Pausable, None] = {}  # likewise, for `limit_adds`
+        self._paused = PausedPeers("adds of unchecked ledgers")
+        self._throttled = PausedPeers("throttled adds of unchecked ledgers")  # by `limit_adds`
         self._valid: tuple[LedgerId, AddVerdict] | None = None
 
     def check(self, ledger_id: LedgerId) -> AddVerdict:
@@ -177,14 +167,12 @@ class FenceCheck:
         charged_bytes = size + _HELD_OVERHEAD_BYTES
         bytes_max = self._held_bytes_max if self._waits_briefly(ledger_id) else self._held_bytes_max // 2
         if self._held_bytes + charged_bytes > bytes_max and self._held_bytes:
-            self._paused[peer] = None
-            peer.pause(_TOO_MUCH_HELD)
+            self._paused.pause(peer)
             return False
         self._held_bytes += charged_bytes
         self.add_bytes += size
         if self.add_bytes > self._add_bytes_max:
-            self._throttled[peer] = None
-            peer.pause(_THROTTLED)
+            self._throttled.pause(peer)
         held = self._held.setdefault(ledger_id, [])
         held.append((size, again))
         if len(held) == 1:
@@ -198,9 +186,7 @@ class FenceCheck:
         """
         self._add_bytes_max = add_bytes_max
         if self.add_bytes <= add_bytes_max:
-            throttled, self._throttled = self._throttled, {}
-            for peer in throttled:
-                peer.resume(_THROTTLED)
+            self._throttled.resume_all()
 
     def _process_held(self, ledger_id: LedgerId, verdict: AddVerdict) -> None:
         held = self._held.pop(ledger_id)
@@ -213,6 +199,4 @@ class FenceCheck:
                 again()
         finally:
             self._valid = None
-        paused, self._paused = self._paused, {}
-        for peer in paused:
-            peer.resume(_TOO_MUCH_HELD)
+        self._paused.resume_all()

@@ -15,7 +15,7 @@ from bkctl.errors import BkctlError, IncorrectParameterError
 from bkctl.metadata.retry import STORE_UNAVAILABLE
 from bkctl.metadata.store import MetadataStore
 from bkctl.runtime.batches import batched
-from bkctl.server.tasks import Spawn
+from bkctl.server.tasks import BatchQueue, Spawn
 from bkctl.types import LedgerId, LedgerMetadata
 
 log = logging.getLogger(__name__)
@@ -32,6 +32,7 @@ Found = LedgerMetadata | BkctlError
 
 
 class _Request(NamedTuple):
+    ledger_id: LedgerId
     on_found: Callable[[Found], None]
     on_overdue: Callable[[float], bool]
 
@@ -51,8 +52,7 @@ class MetadataLookup:
         self._needs_no_sync = needs_no_sync
         self._store = store
         self._spawn = spawn
-        self._next: _Batch = {}
-        self._is_running = False
+        self._queue = BatchQueue(spawn, self._start_batches)
         self._warned_s = -_WARNING_INTERVAL_S
 
     def request(
@@ -63,20 +63,14 @@ class MetadataLookup:
         While the store does not respond, `on_overdue` is called from time to time with the seconds waited. If
         it returns True, it has completed the request, and neither function is called again.
         """
-        self._next.setdefault(ledger_id, []).append(_Request(on_found, on_overdue))
-        if not self._is_running:
-            self._is_running = True
-            self._spawn(self._start_batches())
+        self._queue.put(_Request(ledger_id, on_found, on_overdue))
 
-    async def _start_batches(self) -> None:
-        try:
-            while self._next:
-                waiting, self._next = self._next, {}
-                batches = map(dict, batched(waiting.items(), _BATCH_LEDGERS))
-                tasks = [self._spawn(self._complete(batch)) for batch in batches]
-                await asyncio.wait(tasks, timeout=_NEXT_BATCH_S)
-        finally:
-            self._is_running = False
+    async def _start_batches(self, requests: list[_Request]) -> None:
+        waiting: _Batch = {}
+        for request in requests:
+            waiting.setdefault(request.ledger_id, []).append(request)
+        batches = map(dict, batched(waiting.items(), _BATCH_LEDGERS))
+        await asyncio.wait([self._spawn(self._complete(batch)) for batch in batches], timeout=_NEXT_BATCH_S)
 
     async def _complete(self, batch: _Batch) -> None:
         """Complete all requests of the batch, and remove them from it."""

@@ -29,7 +29,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import islice
-from typing import Generic, Protocol, TypeVar
+from typing import Protocol, TypeVar
 from weakref import ref
 
 from bkctl.errors import BookKeeperError, LedgerFencedError, WriteError
@@ -37,6 +37,7 @@ from bkctl.formats.entry import Digester, read_header
 from bkctl.formats.entry_versions import is_version_of
 from bkctl.formats.index import ENTRY_KEY_BYTES
 from bkctl.formats.ledger_identity import identity_of, is_from_metadata, is_same, updated_identity
+from bkctl.server.peer import Peer
 from bkctl.storage.directory_storage import DirectoryStorage, LedgerDescriptor
 from bkctl.types import LedgerId, LedgerMetadata, MetadataState
 
@@ -47,12 +48,6 @@ _WRITER_BYTES_MAX = 4 << 20  # also bounds the adds that one iteration of the ev
 _LOAD_COUNT_MAX = 256
 _LOAD_BYTES_MAX = 1 << 20
 
-
-class _Peer(Protocol):
-    closed: bool
-
-
-_P = TypeVar("_P", bound=_Peer)
 _Result = TypeVar("_Result")
 
 
@@ -113,10 +108,10 @@ class HeldAdd:
 
 
 @dataclass(slots=True)
-class _Writer(Generic[_P]):
+class _Writer:
     """One connection's adds to one ledger. It exists while adds are held, and after a conflict."""
 
-    peer: _P
+    peer: Peer
     ledger: LedgerDescriptor
     adds: deque[HeldAdd] = field(default_factory=deque)
     size_bytes: int = 0
@@ -127,7 +122,7 @@ class _Writer(Generic[_P]):
     expected_entry_id: int | None = None  # see `OverwriteCheck.suspect`
 
 
-class OverwriteCheck(Generic[_P]):
+class OverwriteCheck:
     """Holds the adds that may replace an entry, and decides about them on the event loop.
 
     Args:
@@ -152,13 +147,13 @@ class OverwriteCheck(Generic[_P]):
         self._held_bytes_max = held_bytes_max
         self._when_capacity_available = when_capacity_available
         self._on_released = on_released
-        self._writers: dict[LedgerDescriptor, dict[_P, _Writer[_P]]] = {}
+        self._writers: dict[LedgerDescriptor, dict[Peer, _Writer]] = {}
 
-    def is_watching(self, peer: _P, ledger: LedgerDescriptor) -> bool:
+    def is_watching(self, peer: Peer, ledger: LedgerDescriptor) -> bool:
         """Return whether all of the peer's normal adds to this ledger must be held."""
         return peer in self._writers.get(ledger, ())
 
-    def must_hold(self, peer: _P, ledger: LedgerDescriptor, entry_id: int, entry: bytes) -> bool:
+    def must_hold(self, peer: Peer, ledger: LedgerDescriptor, entry_id: int, entry: bytes) -> bool:
         """Return whether memory alone does not show that this normal add may be stored now."""
         if ledger.watched and self.is_watching(peer, ledger):
             return True
@@ -169,7 +164,7 @@ class OverwriteCheck(Generic[_P]):
         stored = ledger.directory.cached_entry(ledger.ledger_id, entry_id)
         return ledger.may_be_indexed(entry_id) if stored is None else not is_version_of(stored, entry)
 
-    def has_capacity(self, peer: _P, ledger: LedgerDescriptor) -> bool:
+    def has_capacity(self, peer: Peer, ledger: LedgerDescriptor) -> bool:
         """Return whether another add may be held. Conflicts may wait long, so they get half of the memory."""
         writer = self._writers.get(ledger, {}).get(peer)
         if writer is None or not writer.adds:
@@ -177,7 +172,7 @@ class OverwriteCheck(Generic[_P]):
         bytes_max = self._held_bytes_max // 2 if writer.has_conflicted else self._held_bytes_max
         return self.held_bytes < bytes_max and writer.size_bytes < _WRITER_BYTES_MAX
 
-    def hold(self, peer: _P, ledger: LedgerDescriptor, add: HeldAdd) -> None:
+    def hold(self, peer: Peer, ledger: LedgerDescriptor, add: HeldAdd) -> None:
         """Complete the add after the peer's earlier ones, even if the peer disconnects."""
         writer = self._watch(peer, ledger)
         writer.adds.append(add)
@@ -185,7 +180,7 @@ class OverwriteCheck(Generic[_P]):
         if len(writer.adds) == 1:
             self._process(writer, {})
 
-    def suspect(self, peer: _P, ledger: LedgerDescriptor, first_entry_id: int) -> None:
+    def suspect(self, peer: Peer, ledger: LedgerDescriptor, first_entry_id: int) -> None:
         """Reject the adds with which the peer continues an earlier ledger that had this id.
 
         The connection may carry the new writer instead. That one begins with a LAC below `first_entry_id`,
@@ -193,14 +188,14 @@ class OverwriteCheck(Generic[_P]):
         """
         self._watch(peer, ledger).expected_entry_id = first_entry_id
 
-    def replace_writer(self, peer: _P, ledger: LedgerDescriptor) -> None:
+    def replace_writer(self, peer: Peer, ledger: LedgerDescriptor) -> None:
         """Make `peer` the writer of a ledger with leftovers, and suspect the connection that wrote them."""
         former = None if ledger.writer is None else ledger.writer()
         if former is not None and former is not peer and not former.closed:
             self.suspect(former, ledger, 0)
         ledger.writer = ref(peer)
 
-    def _watch(self, peer: _P, ledger: LedgerDescriptor) -> _Writer[_P]:
+    def _watch(self, peer: Peer, ledger: LedgerDescriptor) -> _Writer:
         writers = self._writers.setdefault(ledger, {})
         if peer not in writers:
             writers[peer] = _Writer(peer, ledger)
@@ -212,7 +207,7 @@ class OverwriteCheck(Generic[_P]):
         for writer in self._writers[ledger].values():
             writer.loading.discard(entry_id)
 
-    def forget_peer(self, peer: _P) -> None:
+    def forget_peer(self, peer: Peer) -> None:
         """Forget the conflicts of a peer that has disconnected."""
         for writer in [writers[peer] for writers in self._writers.values() if peer in writers]:
             self._remove_if_finished(writer)
@@ -222,15 +217,15 @@ class OverwriteCheck(Generic[_P]):
         for writer in list(self._writers.get(ledger, {}).values()):
             self._remove_if_finished(writer)
 
-    def _charge(self, writer: _Writer[_P], size_bytes: int) -> None:
+    def _charge(self, writer: _Writer, size_bytes: int) -> None:
         writer.size_bytes += size_bytes
         self.held_bytes += size_bytes
 
-    def _remove_first(self, writer: _Writer[_P]) -> None:
+    def _remove_first(self, writer: _Writer) -> None:
         """Remove an add after it has completed, because its response can lead to a call of `hold`."""
         self._charge(writer, -len(writer.adds.popleft().entry) - ADD_OVERHEAD_BYTES)
 
-    def _remove_if_finished(self, writer: _Writer[_P]) -> None:
+    def _remove_if_finished(self, writer: _Writer) -> None:
         ledger = writer.ledger
         has_verdict = writer.is_rejected or (writer.reuses_id and bool(ledger.leftovers))
         has_verdict |= writer.expected_entry_id is not None
@@ -245,7 +240,7 @@ class OverwriteCheck(Generic[_P]):
 
     # -- decisions ---------------------------------------------------------------------------------
 
-    def _process(self, writer: _Writer[_P], loaded: dict[int, bytes | None]) -> None:
+    def _process(self, writer: _Writer, loaded: dict[int, bytes | None]) -> None:
         """Complete adds until one has to wait. `loaded` has the entries that were just read from disk."""
         ledger = writer.ledger
         if not is_in_service(ledger):
@@ -259,7 +254,7 @@ class OverwriteCheck(Generic[_P]):
                 return
         self._remove_if_finished(writer)
 
-    def _complete_first(self, writer: _Writer[_P], loaded: dict[int, bytes | None]) -> bool:
+    def _complete_first(self, writer: _Writer, loaded: dict[int, bytes | None]) -> bool:
         """Store or reject the oldest add, or else start what it needs and return False."""
         ledger, add = writer.ledger, writer.adds[0]
         if writer.expected_entry_id is not None and read_header(add.entry).lac >= writer.expected_entry_id:
@@ -293,7 +288,7 @@ class OverwriteCheck(Generic[_P]):
             return False
         return True
 
-    def _reject_conflict(self, writer: _Writer[_P]) -> None:
+    def _reject_conflict(self, writer: _Writer) -> None:
         ledger, add = writer.ledger, writer.adds[0]
         if not writer.is_rejected:
             log.error(
@@ -310,25 +305,25 @@ class OverwriteCheck(Generic[_P]):
         add.reject(LedgerFencedError(f"ledger {ledger.ledger_id} has the entries of another writer"))
         self._remove_first(writer)
 
-    def _reject_all(self, writer: _Writer[_P], error: WriteError) -> None:
+    def _reject_all(self, writer: _Writer, error: WriteError) -> None:
         while writer.adds:
             writer.adds[0].reject(error)
             self._remove_first(writer)
 
     # -- lookups -----------------------------------------------------------------------------------
 
-    def _resume(self, writer: _Writer[_P], loaded: dict[int, bytes | None]) -> None:
+    def _resume(self, writer: _Writer, loaded: dict[int, bytes | None]) -> None:
         count = len(writer.adds)
         self._process(writer, loaded)
         if len(writer.adds) < count:
             self._on_released()
 
-    def _fail(self, writer: _Writer[_P], error: WriteError) -> None:
+    def _fail(self, writer: _Writer, error: WriteError) -> None:
         self._reject_all(writer, error)
         self._remove_if_finished(writer)
         self._on_released()
 
-    def _on_last_entry_id(self, writer: _Writer[_P], result: int | WriteError) -> None:
+    def _on_last_entry_id(self, writer: _Writer, result: int | WriteError) -> None:
         if isinstance(result, WriteError):
             self._fail(writer, result)
             return
@@ -336,7 +331,7 @@ class OverwriteCheck(Generic[_P]):
             writer.ledger.directory.set_initial_entry_id(writer.ledger, result)
         self._resume(writer, {})
 
-    def _load_entries(self, writer: _Writer[_P]) -> None:
+    def _load_entries(self, writer: _Writer) -> None:
         ledger, directory = writer.ledger, writer.ledger.directory
         entry_ids = [
             add.entry_id
@@ -347,13 +342,13 @@ class OverwriteCheck(Generic[_P]):
         load = partial(directory.load_replaceable, ledger.ledger_id, entry_ids, _LOAD_BYTES_MAX)
         self._lookup.read_disk(directory, load, partial(self._on_entries, writer))
 
-    def _on_entries(self, writer: _Writer[_P], result: dict[int, bytes | None] | WriteError) -> None:
+    def _on_entries(self, writer: _Writer, result: dict[int, bytes | None] | WriteError) -> None:
         if isinstance(result, WriteError):
             self._fail(writer, result)
         else:
             self._resume(writer, {entry_id: result[entry_id] for entry_id in writer.loading & result.keys()})
 
-    def _read_store(self, writer: _Writer[_P]) -> None:
+    def _read_store(self, writer: _Writer) -> None:
         ledger_id = LedgerId(writer.ledger.ledger_id)
         if not writer.has_conflicted:
             writer.has_conflicted = True
@@ -364,7 +359,7 @@ class OverwriteCheck(Generic[_P]):
             )
         self._lookup.read_store(ledger_id, partial(self._on_current_ledger, writer, len(writer.adds)))
 
-    def _on_current_ledger(self, writer: _Writer[_P], count: int, current: CurrentLedger) -> None:
+    def _on_current_ledger(self, writer: _Writer, count: int, current: CurrentLedger) -> None:
         ledger = writer.ledger
         for add in islice(writer.adds, count):
             add.current = current
@@ -380,7 +375,7 @@ class OverwriteCheck(Generic[_P]):
                 self.replace_writer(writer.peer, ledger)
         self._resume(writer, {})
 
-    def _ask_peers(self, writer: _Writer[_P]) -> bool:
+    def _ask_peers(self, writer: _Writer) -> bool:
         """Compare the oldest add with the other replicas. Return False if that cannot help it."""
         add = writer.adds[0]
         assert add.current is not None
@@ -390,7 +385,7 @@ class OverwriteCheck(Generic[_P]):
         self._lookup.confirm(add.current.metadata, add.entry, partial(self._on_confirmation, writer))
         return True
 
-    def _on_confirmation(self, writer: _Writer[_P], is_confirmed: bool) -> None:
+    def _on_confirmation(self, writer: _Writer, is_confirmed: bool) -> None:
         ledger = writer.ledger
         if is_confirmed and is_in_service(ledger):
             ledger.directory.declare_leftovers(ledger, writer.adds[0].entry_id)

@@ -14,7 +14,7 @@ from bkctl.runtime import running_time
 from bkctl.server.admission.overwrite_check import CurrentLedger, confirmations_needed
 from bkctl.server.integrity.check import Peers
 from bkctl.server.store_guard import StoreGuard
-from bkctl.server.tasks import Spawn
+from bkctl.server.tasks import BatchQueue, Spawn
 from bkctl.storage.directory_storage import DirectoryStorage
 from bkctl.storage.pools import Cancel, run_in
 from bkctl.types import BookieIndex, EntryId, LedgerId, LedgerMetadata
@@ -35,8 +35,7 @@ class OverwriteLookup:
         self._guard = guard
         self._peers = peers
         self._spawn = spawn
-        self._waiting: list[tuple[LedgerId, Callable[[CurrentLedger], None]]] = []
-        self._is_reading_store = False
+        self._queue = BatchQueue(spawn, self._read_batch)
 
     def read_disk(
         self,
@@ -60,20 +59,14 @@ class OverwriteLookup:
 
     def read_store(self, ledger_id: LedgerId, then: Callable[[CurrentLedger], None]) -> None:
         """Read the ledger's metadata, however long the store is unavailable."""
-        self._waiting.append((ledger_id, then))
-        if not self._is_reading_store:
-            self._is_reading_store = True
-            self._spawn(self._read_batches())
+        self._queue.put((ledger_id, then))
 
-    async def _read_batches(self) -> None:
+    async def _read_batch(self, batch: list[tuple[LedgerId, Callable[[CurrentLedger], None]]]) -> None:
         """Serve all waiting ledgers together, because each verification writes to the store and the disks."""
-        while self._waiting:
-            batch, self._waiting = self._waiting, []
-            found = await self._current_ledgers({ledger_id for ledger_id, _ in batch})
-            for ledger_id, then in batch:
-                then(found.get(ledger_id, CurrentLedger()))
-                await asyncio.sleep(0)
-        self._is_reading_store = False
+        found = await self._current_ledgers({ledger_id for ledger_id, _ in batch})
+        for ledger_id, then in batch:
+            then(found.get(ledger_id, CurrentLedger()))
+            await asyncio.sleep(0)
 
     async def _current_ledgers(self, ledger_ids: Collection[LedgerId]) -> dict[LedgerId, CurrentLedger]:
         guard, ledgers = self._guard, self._guard.store.ledgers

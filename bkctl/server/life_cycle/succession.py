@@ -36,7 +36,7 @@ from bkctl.server.life_cycle.ownership import Owner, find_owner, may_have_entrie
 from bkctl.server.life_cycle.table import Outcome, Request, Stage, decide
 from bkctl.server.rollback.deletions import Deletions
 from bkctl.server.rollback.store_check import OlderStoreError
-from bkctl.server.tasks import Spawn
+from bkctl.server.tasks import BatchQueue, Spawn
 from bkctl.storage.directory_storage import LedgerDescriptor
 from bkctl.storage.pools import Cancel, run_in
 from bkctl.types import LedgerId, LedgerMetadata
@@ -74,9 +74,7 @@ class Successions:
         self._deletions = deletions
         self._guard = deletions.guard
         self._flush = flush
-        self._spawn = spawn
-        self._waiting: list[_Waiting] = []
-        self._is_running = False
+        self._queue = BatchQueue(spawn, self._serve_batch)
         self._loaded_ns = time.monotonic_ns()
 
     def note_directories_changed(self) -> None:
@@ -106,7 +104,7 @@ class Successions:
     def admit(self, request: Request, ledger_id: LedgerId, found: Found, then: Completion) -> None:
         """Call `then` once an add or a fence cannot meet an earlier ledger. That is usually at once."""
         if isinstance(found, LedgerMetadata) and self._has_predecessor(request, ledger_id, found):
-            self._enqueue(_Waiting(ledger_id, request, then))
+            self._queue.put(_Waiting(ledger_id, request, then))
         else:
             then(None)
 
@@ -123,7 +121,7 @@ class Successions:
         if not free:
             return state
         result: asyncio.Queue[BookKeeperError | None] = asyncio.Queue()
-        self._enqueue(_Waiting(ledger_id, Request.REUSE, result.put_nowait))
+        self._queue.put(_Waiting(ledger_id, Request.REUSE, result.put_nowait))
         if error := await result.get():
             raise WriteError(str(error))
         state = self._state_of(ledger_id)
@@ -143,20 +141,11 @@ class Successions:
             return False  # the add is rejected, so an undo can still restore the earlier ledger
         return self._owner(ledger, metadata) is not Owner.CURRENT
 
-    def _enqueue(self, waiting: _Waiting) -> None:
-        self._waiting.append(waiting)
-        if not self._is_running:
-            self._is_running = True
-            self._spawn(self._run_batches())
-
-    async def _run_batches(self) -> None:
+    async def _serve_batch(self, batch: list[_Waiting]) -> None:
         """Serve all waiting ledgers together, because each batch writes to the store and the disks."""
-        while self._waiting:
-            batch, self._waiting = self._waiting, []
-            error = await self._attempt(batch)
-            for waiting in batch:
-                waiting.then(error)
-        self._is_running = False
+        error = await self._attempt(batch)
+        for waiting in batch:
+            waiting.then(error)
 
     async def _attempt(self, batch: list[_Waiting]) -> BookKeeperError | None:
         ledger_ids = sorted({each.ledger_id for each in batch})

@@ -16,6 +16,7 @@ from math import inf
 from typing import Protocol
 
 from bkctl.config.bookie import BookieSettings
+from bkctl.server.peer import Pausable
 from bkctl.server.requests.memory_limiter import MIB, MemoryLimiter
 
 _RESPONSE_BYTES = 5 * MIB  # assumed size of a peer's first response
@@ -47,16 +48,12 @@ class ConnectionLimits:
         )
 
 
-class AccountOwner(Protocol):
+class AccountOwner(Pausable, Protocol):
     """The connection that an account belongs to."""
 
     @property
     def paused(self) -> bool:
         """Whether the bookie has stopped reading from the peer."""
-
-    def pause(self, reason: str) -> None: ...
-
-    def resume(self, reason: str) -> None: ...
 
     def reject(self, kind: str, reason: str) -> None: ...
 

@@ -20,6 +20,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Protocol
 
+from bkctl.server.peer import Pausable
 from bkctl.server.statistics import BookieStatistics
 
 _SAMPLE_NS = 100_000_000  # interval between samples of the add rate and the CPU wait time
@@ -49,14 +50,10 @@ class ThrottleState:
         self.has_read = False
 
 
-class ThrottledPeer(Protocol):
+class ThrottledPeer(Pausable, Protocol):
     """A connection that the read throttle can pause."""
 
     throttle_state: ThrottleState
-
-    def pause(self, reason: str) -> None: ...
-
-    def resume(self, reason: str) -> None: ...
 
 
 def cpu_wait_ns() -> int:

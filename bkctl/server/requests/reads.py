@@ -28,10 +28,11 @@ from bkctl.formats.entry import HEADER as ENTRY_HEADER
 from bkctl.formats.index import ENTRY_KEY_BYTES
 from bkctl.formats.record_scan import has_crc
 from bkctl.server.admission.denial_check import DenialCallback, DenialCheck
-from bkctl.server.bookie import Bookie, Peer
+from bkctl.server.bookie import Bookie
 from bkctl.server.life_cycle.recovery_check import RecoveryCheck
 from bkctl.server.life_cycle.succession import Completion
 from bkctl.server.life_cycle.table import Request
+from bkctl.server.peer import Peer
 from bkctl.server.requests.add_coalescer import CoalescingState
 from bkctl.server.requests.connection_memory import POLL_BYTES, ConnectionMemory
 from bkctl.server.requests.directory_reads import DirectoryReads

@@ -282,7 +282,7 @@ async def test_an_add_that_waits_for_the_cache_is_rejected_on_a_full_disk_and_re
         for n in range(4):  # as many as the two arenas take
             assert (await wire.ask(add(7, n, payload))).rc == 0
         wire.send(add(7, 4, payload).encode())
-        await eventually_async(lambda: server.bookie.backpressure._paused)
+        await eventually_async(lambda: server.bookie.backpressure.blocked_writers)
         fs.gate.set()  # now the flush fails
         assert v2.decode_response(await wire.frame()).rc == EREADONLY
         assert (await wire.ask(read(7, 0))).entry == entry(7, 0, payload)
@@ -293,7 +293,11 @@ def full(server: BookieServer) -> bool:
     directory = server.storage.directories[0]
     # An add also waits while the fill limit is still rising, so the capacity is checked too.
     has_capacity = directory.active.has_capacity(MIB + 64)
-    return bool(server.bookie.backpressure._paused) and directory.flushing is not None and not has_capacity
+    return (
+        bool(server.bookie.backpressure.blocked_writers)
+        and directory.flushing is not None
+        and not has_capacity
+    )
 
 
 @pytest.mark.real_machine

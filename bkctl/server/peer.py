@@ -1,0 +1,51 @@
+"""A client connection as the bookie's operations see it, and the pausing of such connections."""
+
+from typing import Protocol
+
+
+class Pausable(Protocol):
+    """A client connection whose requests can wait."""
+
+    def pause(self, reason: str) -> None:
+        """Stop processing this peer's requests until `resume` has been called for every reason."""
+
+    def resume(self, reason: str) -> None: ...
+
+
+class Peer(Pausable, Protocol):
+    """The client connection that a request came from."""
+
+    closed: bool
+    version2: bool  # set permanently once the peer has sent a v2 frame
+
+    def send(self, data: bytes) -> None: ...
+
+    def send_whole(self, data: bytes) -> bool:
+        """Send a short response completely or not at all, from any thread.
+
+        Returns False if nothing was sent, in which case the event loop must send it.
+        """
+
+    def drop(self) -> None:
+        """Close the connection at once."""
+
+    async def writable(self) -> None:
+        """Wait until the peer has consumed enough of its responses, or has disconnected."""
+
+
+class PausedPeers:
+    """The peers that are paused for one reason."""
+
+    def __init__(self, reason: str) -> None:
+        self.peers: dict[Pausable, None] = {}  # in the order in which they resume
+        self._reason = reason
+
+    def pause(self, peer: Pausable) -> None:
+        self.peers[peer] = None
+        peer.pause(self._reason)
+
+    def resume_all(self) -> None:
+        """Resume the peers. One that is paused again meanwhile waits for the next call."""
+        peers, self.peers = self.peers, {}
+        for peer in peers:
+            peer.resume(self._reason)
