@@ -180,18 +180,21 @@ class Bookie:
         return descriptor
 
     def _ready_ledger(
-        self, ledger_id: int, master_key: bytes, entry_id: int, recovery: bool
+        self, ledger_id: int, master_key: bytes, entry_id: int, record_bytes: int, recovery: bool
     ) -> LedgerDescriptor | None:
-        """Return the ledger if it is already open for this add, as it is for all adds but the first."""
+        """Return the ledger if the add can take the fast path, on which it needs no decision."""
         descriptor = self.storage.ledger(ledger_id)
         if descriptor is None:
             return None
-        if entry_id < _FIRST_ENTRY_IDS and not recovery:
-            # If the entry ids begin again, this may be the writer of a new ledger with the same id.
-            descriptor.writer_checked &= entry_id > descriptor.highest_entry_id
-        if descriptor.ready_for(master_key) and descriptor.directory.accepts_adds and not self.read_only:
-            return descriptor
-        return None
+        if entry_id <= descriptor.highest_entry_id:
+            if entry_id < _FIRST_ENTRY_IDS and not recovery:
+                # If the entry ids begin again, this may be the writer of a new ledger with the same id.
+                descriptor.writer_checked = False
+            return None
+        if self.read_only or descriptor.watched or not descriptor.ready_for(master_key):
+            return None
+        directory = descriptor.directory
+        return descriptor if directory.accepts_adds and directory.has_capacity(record_bytes) else None
 
     def _admit(self, add: Add) -> tuple[Action, LedgerDescriptor]:
         """Return what to do with an add, and its ledger. Apply backpressure if it has to wait.
@@ -298,15 +301,10 @@ class Bookie:
             raise IncorrectParameterError("negative entry id")
         record_bytes, flags, master_key, ledger_id, entry_id = first
         recovery = flags & RECOVERY_ADD != 0
-        descriptor = self._ready_ledger(ledger_id, master_key, entry_id, recovery)
-        if (
-            descriptor is None
-            or entry_id <= descriptor.highest_entry_id
-            or descriptor.watched
-            or not descriptor.directory.has_capacity(record_bytes)
-        ):
+        descriptor = self._ready_ledger(ledger_id, master_key, entry_id, record_bytes, recovery)
+        if descriptor is None:
             urgent = flags & HIGH_PRIORITY != 0
-            add = Add(peer, ledger_id, entry_id, master_key, None, record_bytes, recovery, urgent, descriptor)
+            add = Add(peer, ledger_id, entry_id, master_key, None, record_bytes, recovery, urgent)
             action, descriptor = self._admit(add)
             if action is Action.AWAIT_SPLIT:
                 return self._add_first(peer, buffer, position, end, add)
@@ -386,9 +384,9 @@ class Bookie:
         if entry_id < 0:
             raise IncorrectParameterError(f"negative entry id {entry_id}")
         record_bytes = _SIZE_BYTES + len(entry)
-        ready = self._ready_ledger(ledger_id, master_key, entry_id, recovery)
+        ready = self._ready_ledger(ledger_id, master_key, entry_id, record_bytes, recovery)
         add = Add(peer, ledger_id, entry_id, master_key, entry, record_bytes, recovery, high_priority, ready)
-        action, descriptor = self._admit(add)
+        action, descriptor = self._admit(add) if ready is None else (Action.STORE, ready)
         # No force request follows a recovery add, or an entry that arrives after its writer has finished.
         deferred = deferred_sync and not recovery and not add.belongs_here
         token = peer, response, self._now_ns() - self.statistics.coalescing_wait_ns, 1
