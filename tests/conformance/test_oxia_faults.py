@@ -17,7 +17,7 @@ from bkctl.errors import (
 )
 from bkctl.formats import oxia
 from bkctl.metadata.api import ANY_VERSION, EventKind, SessionState, SetOp, WatchEvent
-from bkctl.metadata.drivers import oxia_calls, oxia_connection
+from bkctl.metadata.drivers import oxia_calls
 from bkctl.metadata.drivers.oxia import OxiaTree
 from bkctl.metadata.drivers.oxia_write_stream import Write
 from tests.conformance.tree_drivers import Events
@@ -55,8 +55,7 @@ async def until(condition: Any, what: str) -> None:
 
 
 @pytest.mark.parametrize("old_release", [False, True])
-async def test_a_missing_namespace_is_named(old_release: bool, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(oxia_connection, "_COORDINATOR_START_S", 0.05)
+async def test_a_missing_namespace_is_named(old_release: bool) -> None:
     with (
         OxiaServer(["other"], old_release=old_release) as server,
         pytest.raises(NoClusterError, match="has no namespace default"),

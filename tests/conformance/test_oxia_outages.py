@@ -44,8 +44,7 @@ async def leader_is_known(tree, server, key):
 
 @pytest.mark.fault("F62", "F84")
 @pytest.mark.parametrize("fault", ["kill_node", "freeze_node", "isolate_node"])
-async def test_a_session_outlives_the_server_of_the_uri(server, fault, monkeypatch):
-    monkeypatch.setattr(oxia_connection, "_FORMER_LEADER_S", 0.1)
+async def test_a_session_outlives_the_server_of_the_uri(server, fault):
     key = key_at(server, 0)
     async with opened(server) as tree:
         await tree.create(key, ephemeral=True)
@@ -58,8 +57,7 @@ async def test_a_session_outlives_the_server_of_the_uri(server, fault, monkeypat
 
 
 @pytest.mark.fault("F84")
-async def test_a_read_leaves_a_frozen_leader(server, monkeypatch):
-    monkeypatch.setattr(oxia_connection, "_FORMER_LEADER_S", 0.1)
+async def test_a_read_leaves_a_frozen_leader(server):
     server.put(key := key_at(server, 1), b"data")
     async with opened(server, 300_000) as tree:
         server.freeze_node(1, None)
@@ -100,8 +98,7 @@ async def test_a_server_that_is_not_initialized_is_an_outage_only_for_new_connec
 
 
 @pytest.mark.fault("F84")
-async def test_the_assignments_of_an_isolated_server_never_bring_its_reads_back(server, monkeypatch):
-    monkeypatch.setattr(oxia_connection, "_FORMER_LEADER_S", 0.1)
+async def test_the_assignments_of_an_isolated_server_never_bring_its_reads_back(server):
     key = key_at(server, 0)
     async with opened(server) as tree:
         server.isolate_node(0, None)
@@ -174,8 +171,7 @@ async def test_a_first_connection_waits_for_a_starting_coordinator(old_release, 
             await tree.create("/node")
 
 
-async def test_an_address_that_the_coordinator_does_not_list_names_the_setting(server, monkeypatch):
-    monkeypatch.setattr(oxia_connection, "_COORDINATOR_START_S", 0.05)
+async def test_an_address_that_the_coordinator_does_not_list_names_the_setting(server):
     address = server.address.replace("127.0.0.1", "localhost")
     with pytest.raises(MetadataAccessError, match=f"{address}.* allowExtraAuthorities"):
         async with opened(server, address=address):
@@ -223,8 +219,7 @@ async def test_writes_are_applied_once_while_the_balancer_moves_leaders(server):
         await asyncio.gather(*map(write, range(6)))
 
 
-async def test_a_write_that_waits_behind_a_failed_one_is_sent_to_the_next_leader(server, monkeypatch):
-    monkeypatch.setattr(oxia_connection, "_FORMER_LEADER_S", 0.1)
+async def test_a_write_that_waits_behind_a_failed_one_is_sent_to_the_next_leader(server):
     key = key_at(server, 1)
     async with opened(server) as tree:
         await tree.sync("/")
@@ -241,7 +236,6 @@ async def test_a_write_that_waits_behind_a_failed_one_is_sent_to_the_next_leader
 
 @pytest.mark.fault("F85")
 async def test_a_rejection_that_arrives_after_the_new_leader_still_counts(server, monkeypatch):
-    monkeypatch.setattr(oxia_connection, "_FORMER_LEADER_S", 0.1)
     monkeypatch.setattr(oxia_write_stream, "_LAST_RESPONSE_S", 60.0)
     key = key_at(server, 1)
     async with opened(server) as tree:

@@ -405,7 +405,6 @@ async def test_a_client_that_fell_behind_the_change_feed_reads_everything_again(
     path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(sqlite_nodes, "CHANGE_ROWS_MAX", 10)
-    monkeypatch.setattr(sqlite_nodes, "_TRIM_EVERY", 1)
     tree, other = SqliteTree(path), SqliteTree(path)
     await tree.open()
     await other.open()
@@ -415,7 +414,7 @@ async def test_a_client_that_fell_behind_the_change_feed_reads_everything_again(
     go_on = threading.Event()
     tree._executor.submit(go_on.wait)  # its thread hangs
     await other.create("/dir")
-    for number in range(20):
+    for number in range(260):  # the feed is trimmed after every 256 changes
         await other.create(f"/dir/{number}")
     go_on.set()
     assert await data.first() == WatchEvent(EventKind.CHANGED, "/untouched")

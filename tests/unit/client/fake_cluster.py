@@ -16,6 +16,7 @@ from bkctl.errors import (
     LedgerFencedError,
     NoSuchEntryError,
     NoSuchLedgerError,
+    RequestTimeoutError,
 )
 from bkctl.formats.availability import Availability
 from bkctl.formats.entry import read_header
@@ -37,6 +38,8 @@ class FakeBookie:
         self.fenced: set[int] = set()
         self.forced: list[int] = []
         self.silent = False
+        self.timeout_s: float | None = None  # after which a request fails if the bookie is silent
+        self.add_delay_s = 0.0
         self.before_4_17 = False
         self.supports_patterns = True
         self.lists = True  # else it leaves such requests unanswered, as Java's DbLedgerStorage does
@@ -97,7 +100,7 @@ class FakeChannel:
     def send_adds(self, ledger_id: int, block: bytes) -> None:
         flags = [int.from_bytes(block[start + 6 : start + 8]) for start, _ in frames_in(block)]
         adds = [(f, *entry) for f, entry in zip(flags, entries_in(block), strict=True)]
-        self._loop.call_soon(self._arrive, ledger_id, adds)
+        self._send(ledger_id, adds)
 
     def send_adds_of(self, ledger_ids: Sequence[int], frames: bytes) -> None:
         """One block for each ledger, however they came."""
@@ -113,7 +116,13 @@ class FakeChannel:
         self, ledger_id: int, first_entry_id: int, bodies: Sequence[bytes], master_key: bytes
     ) -> None:
         adds = [(0, entry_id, body) for entry_id, body in enumerate(bodies, first_entry_id)]
-        self._loop.call_soon(self._arrive, ledger_id, adds)
+        self._send(ledger_id, adds)
+
+    def _send(self, ledger_id: int, adds: list[tuple[int, int, bytes]]) -> None:
+        if self._bookie.add_delay_s:
+            self._loop.call_later(self._bookie.add_delay_s, self._arrive, ledger_id, adds)
+        else:
+            self._loop.call_soon(self._arrive, ledger_id, adds)
 
     def _arrive(self, ledger_id: int, adds: list[tuple[int, int, bytes]]) -> None:
         bookie, sink = self._bookie, self._sinks.get(ledger_id)
@@ -134,6 +143,9 @@ class FakeChannel:
         await asyncio.sleep(0)
         if self._bookie.down:
             raise BookieHandleNotAvailableError("down")
+        if self._bookie.silent and self._bookie.timeout_s is not None:
+            await asyncio.sleep(self._bookie.timeout_s)
+            raise RequestTimeoutError("does not respond")
         while self._bookie.silent:
             await self._bookie.changed.wait()
 
@@ -310,6 +322,10 @@ class FakeCluster:
             async with await client.create_ledger(**options) as ledger:
                 await ledger.append_many(payloads(count))
             return ledger.ledger_id
+
+    def delay_adds(self, delay_s: float) -> None:
+        for bookie in self.bookies.values():
+            bookie.add_delay_s = delay_s
 
     def holders(self, ledger_id: int, entry_id: int) -> set[BookieId]:
         return {b for b, bookie in self.bookies.items() if entry_id in bookie.ledgers.get(ledger_id, {})}

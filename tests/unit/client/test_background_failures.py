@@ -6,7 +6,6 @@ import pytest
 
 from bkctl.client.read.coalesced import CoalescedReader
 from bkctl.errors import ClientClosedError, UnexpectedConditionError
-from bkctl.metadata.ledgers import LedgerManager
 from tests.unit.client.fake_cluster import FakeChannel, FakeCluster
 
 pytestmark = [pytest.mark.instant, pytest.mark.fault("F77")]
@@ -79,7 +78,7 @@ async def test_a_follower_sees_the_end_although_its_watch_had_a_defect(monkeypat
         ledger = await client.create_ledger()
         reader = await client.open_ledger_no_recovery(ledger.ledger_id)
         with monkeypatch.context() as patch:
-            patch.setattr(LedgerManager, "_read", _defect)
+            patch.setattr(client.metadata.tree, "get", _defect)
             await ledger.close()
             await asyncio.sleep(1)
         assert [entry async for entry in reader.tail()] == []

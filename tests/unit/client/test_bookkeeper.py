@@ -1,6 +1,7 @@
 """BookKeeper: creating, opening, recovering, deleting."""
 
 import asyncio
+from contextlib import AsyncExitStack
 
 import pytest
 
@@ -237,13 +238,11 @@ def test_the_blocking_client_writes_reads_recovers_and_deletes_a_ledger(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     cluster = FakeCluster.__new__(FakeCluster)
+    contexts = AsyncExitStack()  # keeps the context of the client alive
 
     async def connect(uri: str, *, context: None, **settings: int) -> BookKeeper:
         FakeCluster.__init__(cluster, 3)
-        stack = cluster.client(**settings)
-        client = await stack.__aenter__()
-        monkeypatch.setattr(client, "_test_stack", stack, raising=False)  # keeps it alive
-        return client
+        return await contexts.enter_async_context(cluster.client(**settings))
 
     monkeypatch.setattr(BookKeeper, "connect", connect)
     with BlockingBookKeeper("fake://") as bk:

@@ -1,35 +1,20 @@
 """What `close` waits for, and what it leaves behind."""
 
-import asyncio
-from typing import Any
-
 import pytest
 
 from bkctl.errors import MetadataVersionError
 from bkctl.types import EntryId
-from tests.unit.client.fake_cluster import FakeChannel, FakeCluster, payloads
+from tests.unit.client.fake_cluster import FakeCluster, payloads
 
 pytestmark = pytest.mark.instant
 
 SLOW_S = 3.0
 
 
-def make_slow(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Every bookie takes `SLOW_S` for an add."""
-    arrive = FakeChannel._arrive
-
-    def slowly(channel: FakeChannel, *arguments: Any) -> None:
-        asyncio.get_running_loop().call_later(SLOW_S, arrive, channel, *arguments)
-
-    monkeypatch.setattr(FakeChannel, "_arrive", slowly)
-
-
-async def test_a_close_waits_for_pending_adds_even_without_a_linger_time(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    make_slow(monkeypatch)
-
-    async with FakeCluster(3).client(close_linger_ms=0) as client:
+async def test_a_close_waits_for_pending_adds_even_without_a_linger_time() -> None:
+    cluster = FakeCluster(3)
+    cluster.delay_adds(SLOW_S)
+    async with cluster.client(close_linger_ms=0) as client:
         ledger = await client.create_ledger()
         added = ledger.append_many(payloads(10))
         await ledger.close()

@@ -145,7 +145,6 @@ async def test_the_rack_script_receives_each_address_only_once(tmp_path: Path) -
 async def test_a_failed_rack_script_is_logged_and_runs_again_after_a_delay(
     tmp_path: Path,
     caplog: pytest.LogCaptureFixture,
-    monkeypatch: pytest.MonkeyPatch,
     lines: str,
     words: str,
 ) -> None:
@@ -154,7 +153,7 @@ async def test_a_failed_rack_script_is_logged_and_runs_again_after_a_delay(
     assert words in caplog.text
     script(tmp_path, "echo r1")
     assert await racks.locations(["192.0.2.1"]) == {}  # not at once: whoever makes a ledger waits for it
-    monkeypatch.setattr(racks, "_retry_at_s", 0.0)
+    await asyncio.sleep(60)
     assert await racks.locations(["192.0.2.1"]) == {"192.0.2.1": "/r1"}
 
 

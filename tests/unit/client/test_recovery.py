@@ -1,6 +1,5 @@
 """Recovery over scripted bookies: what it asks of them, and how long it waits."""
 
-import asyncio
 from dataclasses import replace
 from typing import Any
 
@@ -21,16 +20,11 @@ async def test_a_replacement_bookie_gets_the_whole_add_timeout_during_a_recovery
     monkeypatch: pytest.MonkeyPatch, attempts: int
 ) -> None:
     """One bookie is silent; the others need three quarters of the timeout for each add."""
-    arrive = FakeChannel._arrive
-
-    def slowly(channel: FakeChannel, *arguments: Any) -> None:
-        asyncio.get_running_loop().call_later(0.75 * ADD_TIMEOUT_MS / 1000, arrive, channel, *arguments)
-
     cluster = FakeCluster(4)
     async with cluster.client() as client, cluster.client(add_timeout_ms=ADD_TIMEOUT_MS) as rival:
         ledger = await client.create_ledger(ack_quorum_size=3)
         await ledger.append_many(payloads(10))
-        monkeypatch.setattr(FakeChannel, "_arrive", slowly)
+        cluster.delay_adds(0.75 * ADD_TIMEOUT_MS / 1000)
         silent = ledger.metadata.last_segment.ensemble[2]
         cluster.bookies[silent].silent = True
         refused = _refuse_to_close(rival.metadata.ledgers, attempts - 1, monkeypatch)

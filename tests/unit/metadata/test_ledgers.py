@@ -1,6 +1,7 @@
 """Ledger metadata in the tree: identity of a create, compare-and-set, complete listings, watches."""
 
 import asyncio
+import random
 from dataclasses import replace
 
 import pytest
@@ -21,7 +22,7 @@ from bkctl.errors import (
 from bkctl.formats import ledger_metadata
 from bkctl.formats.layout import DEFAULT_LAYOUT, layout_of
 from bkctl.formats.ledger_path import ManagerType, ledger_path
-from bkctl.metadata import ledgers, retry
+from bkctl.metadata import retry
 from bkctl.metadata import watcher as watcher_module
 from bkctl.metadata.api import ANY_VERSION
 from bkctl.metadata.drivers.memory import MemoryStore, MemoryTree
@@ -273,16 +274,15 @@ async def test_a_listing_never_mistakes_a_missing_cluster_for_an_empty_one() -> 
         await listed(nowhere)
 
 
-async def test_a_node_with_very_many_ledgers_is_listed_in_parts(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(ledgers, "_NAMES_AT_ONCE", 4)
-    monkeypatch.setattr(ledgers, "_SORTED_AT_ONCE", 5)
+@pytest.mark.system
+async def test_a_node_with_very_many_ledgers_is_listed_in_parts() -> None:
     _, tree, manager = await manager_of(ManagerType.FLAT)
-    for number in (7, 3, 8, 1, 2, 9, 4, 6, 5):
-        await manager.create(METADATA, LedgerId(number), creator_token=1)
+    for number in random.Random(0).sample(range(11_000), 11_000):
+        await tree.create(f"{ROOT}/L{number:010d}", parents=True)
     await tree.create(f"{ROOT}/L12345678901", parents=True)
     found = [ids async for ids in manager.ranges(lambda _path: None)]
-    assert [ledger_id for ids in found for ledger_id in ids] == list(range(1, 10))
-    assert max(map(len, found)) <= 4
+    assert [ledger_id for ids in found for ledger_id in ids] == list(range(11_000))
+    assert max(map(len, found)) <= 1_000
 
 
 async def test_a_listing_that_is_interrupted_raises() -> None:

@@ -319,7 +319,6 @@ async def test_other_uris_and_streams_do_not_follow(migration) -> None:
 
 async def test_the_history_of_events_continues_in_the_new_store(migration, monkeypatch) -> None:
     monkeypatch.setattr("bkctl.metadata.event_observer.POLL_S", 0.05)
-    monkeypatch.setattr("bkctl.metadata.event_history._RETRY_S", 0.05)
     async with migration as pulsar:
         store = await start_bookie(pulsar)
         history, queue = EventHistory(store.tree, store.root), EventQueue(store.tree, store.root)

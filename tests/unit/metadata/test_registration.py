@@ -16,8 +16,7 @@ from bkctl.errors import (
 from bkctl.formats import cookie as cookie_format
 from bkctl.formats import service_info
 from bkctl.formats.service_info import BOOKIE_RPC, BookieServiceInfo, Endpoint
-from bkctl.metadata import outage, registration
-from bkctl.metadata import watcher as watcher_module
+from bkctl.metadata import outage
 from bkctl.metadata.api import ANY_VERSION, CreateOp, DeleteOp, Node, Watcher
 from bkctl.metadata.cookies import CookieManager
 from bkctl.metadata.drivers.memory import MemoryTree
@@ -29,13 +28,6 @@ from tests.unit.metadata.world import ROOT, A, B, FlakyTree, cluster, session, s
 pytestmark = pytest.mark.instant
 
 INFO = BookieServiceInfo((Endpoint("bookie", "host-a", 3181, BOOKIE_RPC),))
-
-
-@pytest.fixture(autouse=True)
-def short_delays(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(watcher_module, "RETRY_DELAY_MS", 1)
-    monkeypatch.setattr(registration, "_EXPIRY_SLACK_MS", 1)
-    monkeypatch.setattr(registration, "_RETRY_MS", 1)
 
 
 def sets(writable: str = "", readonly: str = "") -> BookieSets:
@@ -335,7 +327,7 @@ async def test_an_older_session_is_not_taken_for_another_process_while_the_store
     await settle()
     if noticed:
         bookie.suspend()
-    await asyncio.sleep(0.1)
+    await asyncio.sleep(10)
     if noticed:
         bookie.resume()
     back.set()

@@ -21,18 +21,16 @@ def database(tmp_path: Path) -> Database:
     return Database(tmp_path / "metadata.db", create=True, busy_timeout_ms=5_000)
 
 
-def write(database: Database) -> None:
+def write(database: Database, size: int = 20_000) -> None:
     with database.write() as connection:
-        connection.execute("INSERT INTO change (kind, path) VALUES ('created', ?)", ("x" * 20_000,))
+        connection.execute("INSERT INTO change (kind, path) VALUES ('created', ?)", ("x" * size,))
 
 
 def log_bytes(database: Database) -> int:
     return os.stat(f"{database.path}-wal").st_size
 
 
-def test_the_write_ahead_log_is_checkpointed_while_writers_are_excluded(
-    database: Database, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_the_write_ahead_log_is_checkpointed_while_writers_are_excluded(database: Database) -> None:
     """SQLite up to 3.51.2 can damage the file when somebody commits meanwhile."""
     other = sqlite3.connect(database.path, timeout=0, isolation_level=None)
     tries: list[str] = []
@@ -47,13 +45,12 @@ def test_the_write_ahead_log_is_checkpointed_while_writers_are_excluded(
     database.connection.set_trace_callback(at)
     write(database)
     assert (tries, log_bytes(database) > 20_000) == ([], True)
-    monkeypatch.setattr(sqlite_database, "_LOG_BYTES_MAX", 60_000)
     sizes = []
     for _ in range(12):
-        write(database)
+        write(database, 1 << 20)
         sizes.append(log_bytes(database))
     assert set(tries) == {"database is locked"}
-    assert max(sizes) < 120_000, "it begins anew"
+    assert max(sizes) < 6 << 20, "it begins anew"
     other.close()
     database.close()
 
@@ -70,13 +67,12 @@ def test_sqlite_makes_no_automatic_checkpoints_and_syncs_each_write(database: Da
 def test_a_write_is_done_though_the_log_cannot_be_moved(
     database: Database, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(sqlite_database, "_LOG_BYTES_MAX", 0)
 
     def full() -> sqlite3.Connection:
         raise sqlite3.OperationalError("database or disk is full")
 
     monkeypatch.setattr(database, "_connect", full)
-    write(database)
+    write(database, 5 << 20)
     assert database.connection.execute("SELECT count(*) FROM change").fetchone() == (2,)
     database.close()
 

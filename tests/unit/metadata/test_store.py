@@ -8,7 +8,6 @@ import pytest
 from bkctl.errors import BadInputError, MetadataLostError, NoClusterError
 from bkctl.formats.layout import DEFAULT_LAYOUT
 from bkctl.formats.ledger_path import ManagerType
-from bkctl.metadata import store as store_module
 from bkctl.metadata.drivers.memory import MemoryStore, MemoryTree
 from bkctl.metadata.store import MetadataStore
 from bkctl.types import LedgerId
@@ -77,8 +76,8 @@ async def test_a_pulsar_cluster_opens_if_its_ledger_manager_is_named() -> None:
             await MetadataStore.open(uri, tree=MemoryTree(store))
 
 
-async def test_a_lost_session_is_opened_again(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(store_module, "_REOPEN_DELAY_MS", 1)
+@pytest.mark.instant
+async def test_a_lost_session_is_opened_again() -> None:
     store, _ = await cluster()
     tree = MemoryTree(store)
     opened = await MetadataStore.open("memory://", tree=tree)
@@ -90,7 +89,7 @@ async def test_a_lost_session_is_opened_again(monkeypatch: pytest.MonkeyPatch) -
         before = tree.session_id
         tree.expire_session()
         while tree.session_id == before:
-            await asyncio.sleep(0)
+            await asyncio.sleep(0.1)
         assert await opened.ledgers.read(LedgerId(0)) == created
     await opened.close()
     assert seen == [created]

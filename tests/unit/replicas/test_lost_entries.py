@@ -27,7 +27,6 @@ from bkctl.errors import (
 )
 from bkctl.formats.loss_record import LossRecord
 from bkctl.metadata.generations import Generations
-from bkctl.operations.bookies import evacuation as departure_module
 from bkctl.operations.bookies.accept_loss import LedgerLoss, LossAcceptance
 from bkctl.operations.bookies.evacuation import EvacuationOutcome
 from bkctl.quorum.schedule import RoundRobinSchedule
@@ -51,11 +50,6 @@ from tests.unit.autorecovery.helpers import (
 from tests.unit.client.fake_cluster import FakeCluster, payloads
 
 pytestmark = pytest.mark.instant
-
-
-@pytest.fixture(autouse=True)
-def _try_again_soon(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(departure_module, "_POLL_S", 0.01)
 
 
 @dataclass

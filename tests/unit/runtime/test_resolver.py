@@ -60,16 +60,15 @@ async def test_a_hung_name_takes_one_thread_and_delays_no_other(name_server):
     assert name_server.queries["hung"] == 1
 
 
-async def test_threads_are_bounded_and_end(name_server, monkeypatch):
-    monkeypatch.setattr(resolver, "_THREADS_MAX", 3)
-    names = [f"b{number}" for number in range(10)]
+async def test_threads_are_bounded_and_end(name_server):
+    names = [f"b{number}" for number in range(135)]
     name_server.records |= {name: ["192.0.2.1"] for name in names}
     name_server.hung.update(names)
     waiting = asyncio.gather(*map(resolver.resolve, names))
-    await eventually_async(lambda: len(name_server.queries) >= 3)
+    await eventually_async(lambda: len(name_server.queries) >= 128)
     name_server.release()
-    assert len(await waiting) == 10
-    assert len(name_server.threads) == 3
+    assert len(await waiting) == 135
+    assert len(name_server.threads) == 128
     await eventually_async(lambda: sum(each.name == "bkctl-resolver" for each in threading.enumerate()) == 1)
 
 

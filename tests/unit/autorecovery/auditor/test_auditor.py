@@ -229,14 +229,19 @@ async def test_an_auditor_of_pulsars_driver_is_respected() -> None:
 
 @pytest.mark.parametrize("lost", [["b2"], ["b2", "b3"]])
 async def test_no_more_ledgers_are_marked_for_a_bookie_that_returns(lost, monkeypatch):
-    monkeypatch.setattr("bkctl.autorecovery.auditor.bookie_check._WRITES_AT_ONCE", 1)
     cluster = FakeCluster(3)
-    first, *others = [await cluster.closed_ledger(1) for _ in range(3)]
+    ledger_ids = [await cluster.closed_ledger(1)]
     async with cluster.client() as client:
+        ledgers = client.metadata.ledgers
+        metadata = (await ledgers.read(ledger_ids[0])).value
+        ledger_ids += [(await ledgers.create(metadata, creator_token=1))[0] for _ in range(129)]
+        first_batch, others = ledger_ids[:128], ledger_ids[128:]
         await _leave(client, *lost)
         once_after(monkeypatch, BookieCheck, "mark_underreplicated", lambda: _come(client, "b2"))
         skipped = []
         await _audit(client).mark((), skipped.append)
         marked = {ledger_id: sorted(names) for ledger_id, names in (await marked_ledgers(client)).items()}
-        assert marked == {first: lost} | dict.fromkeys(others if lost[1:] else (), lost[1:])
+        assert marked == dict.fromkeys(first_batch, lost) | dict.fromkeys(
+            others if lost[1:] else (), lost[1:]
+        )
         assert skipped == ["b2"]

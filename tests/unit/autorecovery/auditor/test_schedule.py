@@ -6,7 +6,6 @@ from typing import Any
 
 import pytest
 
-from bkctl.autorecovery.auditor import ledger_check
 from bkctl.autorecovery.auditor.adherence import Placement
 from bkctl.autorecovery.auditor.auditor import Auditor
 from bkctl.autorecovery.auditor.bookie_check import BookieCheck
@@ -60,7 +59,6 @@ async def test_bookies_that_are_unavailable_are_left_to_the_audit() -> None:
 
 
 async def test_a_bookie_that_is_only_behind_the_writer_lacks_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(ledger_check, "_LAG_S", 0)
     cluster, seen = FakeCluster(3), list[int]()
     async with cluster.client() as client:
         ledger = await client.create_ledger()
@@ -96,18 +94,16 @@ async def test_a_check_without_an_answer_is_not_complete() -> None:
 
 
 async def test_an_interrupted_check_continues_where_it_was(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(ledger_check, "_LEDGERS_AT_ONCE", 1)
     cluster = FakeCluster(3)
-    ledger_ids = [await cluster.closed_ledger(1) for _ in range(9)]
+    ledger_ids = [await cluster.closed_ledger(1) for _ in range(64)]
     async with cluster.client() as client:
         check, looked = _check(client), list[LedgerId]()
         look = check._checker.check
 
         async def failing(ledger_id: LedgerId, *arguments: Any, **options: Any) -> Any:
-            if len(looked) in (3, 7) and looked[-1] != -1:
-                looked.append(LedgerId(-1))
-                raise MetadataUnreachableError("away")
             looked.append(ledger_id)
+            if len(looked) in (34, 60):
+                raise MetadataUnreachableError("away")
             return await look(ledger_id, *arguments, **options)
 
         monkeypatch.setattr(check._checker, "check", failing)
@@ -115,7 +111,9 @@ async def test_an_interrupted_check_continues_where_it_was(monkeypatch: pytest.M
             with pytest.raises(MetadataUnreachableError):
                 await check.run(5)
         assert await check.run(5)
-        seen = [ledger_id for ledger_id in looked if ledger_id != -1]
+        assert min(looked.count(looked[33]), looked.count(looked[59])) > 1
+        assert len(looked) <= 64 + 2 * 16, "only the failed batches are repeated"
+        seen = list(dict.fromkeys(looked))
         assert sorted(seen) == ledger_ids
         start = ledger_ids.index(seen[0])
         assert seen == ledger_ids[start:] + ledger_ids[:start]

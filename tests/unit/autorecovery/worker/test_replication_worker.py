@@ -9,7 +9,6 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from bkctl.autorecovery.worker import replication_worker as worker_module
 from bkctl.autorecovery.worker.ledger_replicator import LedgerReplicator
 from bkctl.autorecovery.worker.replication_worker import ReplicationWorker
 from bkctl.client.bookkeeper import BookKeeper
@@ -18,7 +17,6 @@ from bkctl.errors import (
     DataUnknownError,
     NotEnoughBookiesError,
     ReadError,
-    RequestTimeoutError,
     WriteError,
     WriteOnReadOnlyBookieError,
 )
@@ -335,14 +333,7 @@ async def test_ledgers_that_cannot_be_repaired_hold_up_no_other(
         return mend(replicator, ledger_id)
 
     monkeypatch.setattr(LedgerReplicator, "replicate", counted)
-
-    async def late(channel: FakeChannel) -> None:
-        if channel._bookie.silent:
-            await asyncio.sleep(0.3)
-            raise RequestTimeoutError("does not answer")
-
-    monkeypatch.setattr(FakeChannel, "_reached", late)
-    monkeypatch.setattr(worker_module, "_POLL_S", 0.01)
+    cluster.bookies[B2].timeout_s = 0.3
     async with cluster.client(add_timeout_ms=200) as client:
         made = [
             await cluster.closed_ledger(1, ensemble_size=2, write_quorum_size=1 + silent, ack_quorum_size=1)
@@ -366,11 +357,8 @@ async def test_ledgers_that_cannot_be_repaired_hold_up_no_other(
     assert all(why in line for line in told)
 
 
-async def test_a_worker_that_hangs_does_not_block_other_ledgers(
-    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
-) -> None:
-    monkeypatch.setattr(worker_module, "_POLL_S", 0.01)
-    monkeypatch.setattr(worker_module, "_OLD_LOCK_S", 0.05)
+@pytest.mark.system
+async def test_a_worker_that_hangs_does_not_block_other_ledgers(caplog: pytest.LogCaptureFixture) -> None:
     cluster = FakeCluster(4)
     async with cluster.client() as client, cluster.client() as hanging:
         made = [await cluster.closed_ledger(1) for _ in range(20)]
@@ -379,6 +367,7 @@ async def test_a_worker_that_hangs_does_not_block_other_ledgers(
         assert await hanging.metadata.underreplication.lock(held, "a host")
         async with _worker(cluster, client):
             await _replicated(client, others)
+            await asyncio.sleep(3600)
             await eventually_async(lambda: "long been locked" in caplog.text)
             assert f"ledger {held} by a host: if that worker hangs, stop it" in caplog.text
             assert await is_marked(client, held), "nobody breaks a lock"
