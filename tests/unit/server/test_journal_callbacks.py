@@ -8,6 +8,7 @@ from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 import uvloop
@@ -195,8 +196,9 @@ def test_each_of_a_few_peers_gets_one_send_and_the_event_loop_gets_the_rest() ->
             return True
 
     journal, peer = SimpleNamespace(queued_bytes=0), Peer()
-    bookie = Bookie(Any, [journal], queued_bytes_max=1, request_checkpoint=Any, **WITHOUT_HISTORY)
-    other, bookie._now_ns = Peer(), lambda: 9
+    with patch("time.monotonic_ns", lambda: 9):
+        bookie = Bookie(Any, [journal], queued_bytes_max=1, request_checkpoint=Any, **WITHOUT_HISTORY)
+    other = Peer()
     adds = [(peer, b"a", 0, 2), (other, b"b", 0, 2), (peer, b"c", 0, 2), (other, b"large", 0, 2)]
     assert bookie.respond_directly(adds) == [(other, b"blarge", 9, 0)]
     for tokens in ([adds[0], print], [(Peer(), b"a", 0, 1) for _ in range(5)]):

@@ -19,7 +19,6 @@ from bkctl.formats.result_code import ResultCode
 from bkctl.metadata.api import SessionState
 from bkctl.metadata.generations import mark_restored, timeline_path
 from bkctl.metadata.ledgers import LedgerManager
-from bkctl.server import store_guard
 from bkctl.server.rollback import history_writer
 from bkctl.server.rollback.store_check import OlderStoreError
 from bkctl.server.store_guard import StoreGuard
@@ -160,15 +159,12 @@ async def test_a_store_that_goes_back_during_the_replay_is_refused(
             await w.start()
 
 
-async def test_the_generation_is_written_rarely_and_once_more_at_the_stop(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(store_guard, "_RAISE_BURST", 2)
+async def test_the_generation_is_written_rarely_and_once_more_at_the_stop(tmp_path: Path) -> None:
     async with world(tmp_path) as w:
         for _ in range(60):
             await w.written(OPEN_HERE, 1)
         generation = await w.generations.generation(BookieId(ME))
-        assert 1 < generation <= 4
+        assert 20 <= generation <= 22  # the first 20 need not wait
         await w.stop()
         assert await w.generations.generation(BookieId(ME)) == generation + 1
 

@@ -82,14 +82,14 @@ async def write_old(w, ledger_id=7, digest=DigestType.CRC32C):
     assert await add_all(w.wire, entries(STORED, ledger_id, digest)) == [OK] * 4
 
 
-async def move_entries(w, place):
+async def move_entries(w, place, settings=CHECKED):
     if place == "flushing cache":
         assert w.server.storage.directories[0].rotate()
     elif place in ("restart", "replay"):
         if place == "replay":
             w.server.failed.set_result(OSError("killed"))
         await w.stop()
-        await w.start(**CHECKED)
+        await w.start(**settings)
     elif place != "active cache":
         await w.server.flush()
     if place == "read cache":

@@ -338,12 +338,11 @@ async def test_the_other_replicas_decide_about_the_late_adds_of_a_deleted_ledger
 # -- recovery adds without space (B5, B10, B11) ---------------------------------------------------
 
 RECOVERY, READ_ONLY = v2.RECOVERY_ADD | v2.HIGH_PRIORITY, "EREADONLY"
+NO_RESERVE = CHECKED | {"minUsableSizeForHighPriorityWrites": str(1 << 62)}
 
 
 async def use_up_space(w):
-    """Make the bookie read-only, with less free space than recovery adds need."""
-    monitor = w.server.directories.disks.monitor
-    monitor._settings = replace(monitor._settings, high_priority_bytes_min=1 << 62)
+    """Make a bookie with `NO_RESERVE` read-only, so that it has no space for recovery adds."""
     await w.server.mode.set_read_only(True)
     await w.server.disk_checks.check()
     assert not w.server.storage.directories[0].accepts_recovery_adds
@@ -352,9 +351,9 @@ async def use_up_space(w):
 @pytest.mark.parametrize("digest", DigestType)
 @pytest.mark.parametrize("place", ["active cache", "flushing cache", "entry log", "replay"])
 async def test_without_space_exactly_the_recovery_adds_of_stored_entries_succeed(tmp_path, place, digest):
-    async with world(tmp_path, **CHECKED) as w:
+    async with world(tmp_path, **NO_RESERVE) as w:
         await write_old(w, digest=digest)
-        await move_entries(w, place)
+        await move_entries(w, place, NO_RESERVE)
         await use_up_space(w)
         cache = w.server.storage.directories[0].active
         used = cache.used
@@ -370,7 +369,7 @@ async def test_without_space_exactly_the_recovery_adds_of_stored_entries_succeed
 @pytest.mark.parametrize("digest", [DigestType.CRC32C, DigestType.MAC])
 @pytest.mark.parametrize("position", [16, 33, -1], ids=["lac", "digest", "payload"])
 async def test_without_space_a_corrupt_replica_does_not_stand_for_a_recovery_add(tmp_path, position, digest):
-    async with world(tmp_path, **CHECKED) as w:
+    async with world(tmp_path, **NO_RESERVE) as w:
         await create(w, digest=digest)
         (intact,) = entries("old0", digest=digest)
         corrupt = bytearray(intact)
@@ -382,7 +381,7 @@ async def test_without_space_a_corrupt_replica_does_not_stand_for_a_recovery_add
 
 @pytest.mark.parametrize("doubt", ["DELETION_PENDING", "HAND_OFF_PENDING", "leftover", "failing disk"])
 async def test_without_space_a_replica_that_may_not_last_does_not_stand_for_a_recovery_add(tmp_path, doubt):
-    async with world(tmp_path, **CHECKED) as w:
+    async with world(tmp_path, **NO_RESERVE) as w:
         await write_old(w)
         await use_up_space(w)
         if doubt == "leftover":
@@ -397,7 +396,7 @@ async def test_without_space_a_replica_that_may_not_last_does_not_stand_for_a_re
 
 
 async def test_without_space_a_recovery_add_waits_for_the_sync_of_its_entry(tmp_path):
-    async with world(tmp_path, **CHECKED) as w:
+    async with world(tmp_path, **NO_RESERVE) as w:
         await write_old(w)
         await use_up_space(w)
         journal = w.server.journals[0]

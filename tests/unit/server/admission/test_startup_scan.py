@@ -7,7 +7,6 @@ import pytest
 
 from bkctl.errors import MetadataAccessError, MetadataUnreachableError
 from bkctl.metadata.drivers.memory import MemoryStore
-from bkctl.server.admission import startup_scan
 from bkctl.server.admission.known_fences import KnownFences
 from bkctl.server.admission.startup_scan import StartupScan
 from bkctl.storage.tombstones import Tombstones
@@ -53,19 +52,31 @@ async def test_only_new_and_open_ledgers_are_known_whatever_interrupts_the_scan(
     await store.close()
 
 
+def list_open_ledgers(monkeypatch, store, count):
+    """Have the store report this many open ledgers, which would take too long to create."""
+
+    async def ranges(_on_stray):
+        yield range(count)
+
+    async def read_many(ledger_ids):
+        yield [(ledger_id, OPEN) for ledger_id in ledger_ids]
+
+    monkeypatch.setattr(store.ledgers, "ranges", ranges)
+    monkeypatch.setattr(store.ledgers, "read_many", read_many)
+
+
 async def test_the_newest_ledgers_come_first_and_the_others_are_rate_limited(monkeypatch):
-    monkeypatch.setattr(startup_scan, "_NEWEST_LEDGERS", 10)
-    monkeypatch.setattr(startup_scan, "_BATCH_LEDGERS", 5)
-    store, fences, scan = await prepared(dict.fromkeys(range(30), OPEN))
+    store, fences, scan = await prepared({})
+    list_open_ledgers(monkeypatch, store, 22_000)
     now_s = asyncio.get_running_loop().time
     began_s, running = now_s(), asyncio.create_task(scan.run())
     await scan.wait_for_newest()
     assert now_s() - began_s < 0.1
-    assert all(map(fences.suffice_for, range(20, 30)))
-    assert not any(map(fences.suffice_for, range(15)))
+    assert all(map(fences.suffice_for, range(2000, 22_000)))
+    assert not any(map(fences.suffice_for, range(1500)))
     await running
-    assert all(map(fences.suffice_for, range(30)))
-    assert now_s() - began_s == pytest.approx(15, abs=0.1)
+    assert all(map(fences.suffice_for, range(2000)))
+    assert now_s() - began_s == pytest.approx(1500, abs=0.1)
     await store.close()
 
 
@@ -82,8 +93,8 @@ async def test_a_start_does_not_wait_for_an_unreachable_store():
 
 
 async def test_a_node_that_denies_access_does_not_end_the_scan(monkeypatch, caplog):
-    monkeypatch.setattr(startup_scan, "_BATCH_LEDGERS", 1)
-    store, fences, scan = await prepared({7: OPEN, 8: OPEN})
+    store, fences, scan = await prepared({})
+    list_open_ledgers(monkeypatch, store, 508)  # the first batch ends with ledger 8
     read_many = store.ledgers.read_many
 
     def deny_the_newest(ledger_ids):

@@ -1,5 +1,6 @@
 """Authentication at a bookie over both protocols, and the requests that precede it."""
 
+import asyncio
 import logging
 from pathlib import Path
 
@@ -128,22 +129,28 @@ async def test_a_large_v3_add_before_authentication_is_rejected_and_skipped(tmp_
         assert (await wire.ask_v3(pb.ADD_ENTRY, **fields)).status == pb.EOK
 
 
-async def test_too_many_requests_before_authentication_close_the_connection(tmp_path, monkeypatch):
-    monkeypatch.setattr("bkctl.server.requests.authenticator._REQUESTS_MAX", 5)
-    monkeypatch.setattr("bkctl.server.requests.connection._OUTSIDE_S_MAX", 3600)
+async def results_of_adds(wire, count):
+    wire.send(b"".join(add(1, n).encode() for n in range(count)))
+    return {v2.decode_response(await wire.frame()).rc for _ in range(count)}
+
+
+async def is_closed_at_once(wire):
+    """Return whether the bookie closes the connection before any of its timeouts can."""
+    return await asyncio.wait_for(wire.closed_by_peer(), 1)
+
+
+async def test_too_many_requests_before_authentication_close_the_connection(tmp_path):
     async with running_bookie(tmp_path, **with_logins(tmp_path)) as server:
         wire = await Wire.to(server)
-        assert [(await wire.ask(add(1, n))).rc for n in range(5)] == [ResultCode.EUA.rc] * 5
-        wire.send(add(1, 5).encode())
-        assert await wire.closed_by_peer()
+        assert await results_of_adds(wire, 1000) == {ResultCode.EUA.rc}
+        wire.send(add(1, 1000).encode())
+        assert await is_closed_at_once(wire)
         await log_in_v2(wire := await Wire.to(server))
-        assert [(await wire.ask(add(1, n))).rc for n in range(6)] == [0] * 6
+        assert await results_of_adds(wire, 1001) == {0}
 
 
 @pytest.fixture
-def tls_only(tmp_path, monkeypatch):
-    monkeypatch.setattr("bkctl.server.requests.auth_handler._START_TLS_S", 3600)
-    monkeypatch.setattr("bkctl.server.requests.connection._OUTSIDE_S_MAX", 3600)
+def tls_only(tmp_path):
     return authority().write_pem(tmp_path / "keys") | {"bkctl.tlsRequired": "true"}
 
 
@@ -156,7 +163,7 @@ async def test_a_second_plaintext_authentication_closes_the_connection(tmp_path,
         else:
             wire.send(wire.v3_frame(pb.AUTH, authPluginName="sasl", payload=b"") * 2)
             assert pb.Response.FromString(await wire.frame()).status == pb.EUA
-        assert await wire.closed_by_peer()
+        assert await is_closed_at_once(wire)
         assert "attempted without TLS" in caplog.text
 
 
@@ -164,7 +171,7 @@ async def test_no_other_v3_request_may_follow_a_v2_authentication_message(tmp_pa
     async with running_bookie(tmp_path, **tls_only) as server:
         wire = await Wire.to(server)
         wire.send(v2.AuthPacket("sasl", b"").encode() + wire.v3_frame(pb.READ_LAC, ledgerId=1))
-        assert await wire.closed_by_peer()
+        assert await is_closed_at_once(wire)
         assert "a v3 request on a v2 connection" in caplog.text
 
 

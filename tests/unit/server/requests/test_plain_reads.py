@@ -21,11 +21,11 @@ from bkctl.formats.index import ID_MAX, entry_key
 from bkctl.formats.pb import wire_pb2 as pb
 from bkctl.formats.result_code import ResultCode
 from bkctl.server.requests import plain_reads
+from bkctl.server.requests.batch_reads import BatchReads
 from bkctl.server.requests.reads import ReadProcessor
-from bkctl.server.requests.v2 import RequestProcessor
 from bkctl.storage.fs import NativeFs, OsFs
 from bkctl.storage.gc.directory import DirectoryCollector
-from bkctl.storage.index import EntryLogMetadataIndex
+from bkctl.storage.index import EntryLogMetadataIndex, LocationsIndex
 from bkctl.types import DigestType
 from tests.support.collection import compact_all, delete_dead
 from tests.support.embedded_bookie import Wire, add, entry, read, running_bookie
@@ -264,7 +264,7 @@ async def test_random_histories_give_the_responses_of_the_general_path(tmp_path,
 @pytest.mark.parametrize("size_bytes", [100, 50_000])
 async def test_stored_entries_never_need_the_general_path(tmp_path, monkeypatch, size_bytes):
     monkeypatch.delattr(ReadProcessor, "read")
-    monkeypatch.delattr(RequestProcessor, "_batch_read")
+    monkeypatch.delattr(BatchReads, "batch")
     stored = {(7 + n % 2, n // 2): entry(7 + n % 2, n // 2, bytes(size_bytes)) for n in range(60)}
     async with running_bookie(tmp_path, ledgerDirectories=f"{tmp_path}/a,{tmp_path}/b") as server:
         wire, v3_wire = await Wire.to(server), await Wire.to(server)
@@ -287,7 +287,7 @@ async def test_stored_entries_never_need_the_general_path(tmp_path, monkeypatch,
 @pytest.mark.parametrize("path", ["fast", "general"])
 async def test_a_striped_batch_has_the_entries_of_its_pattern_within_the_limits(tmp_path, monkeypatch, path):
     if path == "fast":
-        monkeypatch.delattr(RequestProcessor, "_batch_read")
+        monkeypatch.delattr(BatchReads, "batch")
     else:
         monkeypatch.setattr(plain_reads, "_serve_reads", None)
     async with running_bookie(tmp_path) as server:
@@ -336,7 +336,7 @@ def test_a_sequential_reader_gets_read_ahead_without_the_index(disk, monkeypatch
     disk.add(1, *range(250))
     disk.flush()
     disk.directory._read_ahead.count = ahead
-    monkeypatch.setattr(disk.directory._locations, "get", lambda keys: [None] * len(keys))
+    monkeypatch.setattr(LocationsIndex, "get", lambda _, keys: [None] * len(keys))
     for entry_id in range(250):
         response, missed = serve(disk, read(1, entry_id).encode())
         fetches -= len(missed)
@@ -360,7 +360,7 @@ def test_single_reads_of_a_stripe_cause_no_lookup_of_other_entries(disk, monkeyp
     stripe = [entry_id for entry_id in range(300) if entry_id % 3]
     disk.add(1, *stripe)
     disk.flush()
-    monkeypatch.setattr(disk.directory._locations, "get", None)
+    monkeypatch.setattr(LocationsIndex, "get", None)
     for start in range(0, 200, 25):
         _, missed = serve(disk, b"".join(read(1, n).encode() for n in stripe[start : start + 25]))
         assert disk.directory.fetch(missed, MIB)[2] == 25
@@ -372,13 +372,13 @@ def test_a_sequential_reader_of_cold_entries_needs_one_scan_and_no_lookup(disk, 
     disk.flush()
     disk.directory.read_cache.discard(b"", [1])
     disk.directory._read_ahead.count = 0
-    monkeypatch.setattr(disk.directory._locations, "get", None)
+    monkeypatch.setattr(LocationsIndex, "get", None)
     for first in range(0, 240, 120):
         entry_ids = range(first, first + 120, stride)
         _, missed = serve(disk, b"".join(read(1, entry_id).encode() for entry_id in entry_ids))
         bodies = v2.unpack_records(disk.directory.fetch(missed, MIB)[1])
         assert [*map(entries_in, bodies)] == [[((1, n), entry_of(1, n))] for n in entry_ids]
-        monkeypatch.setattr(disk.directory._locations, "packed_records", None)
+        monkeypatch.setattr(LocationsIndex, "packed_records", None)
 
 
 @pytest.mark.parametrize("fault", ["superseded", "short", "misaligned"])

@@ -2,6 +2,7 @@
 
 from pathlib import Path
 from types import SimpleNamespace
+from unittest.mock import create_autospec
 
 import pytest
 
@@ -9,6 +10,7 @@ from bkctl.formats import request_v2 as v2
 from bkctl.formats import request_v3 as v3
 from bkctl.formats.pb import wire_pb2 as pb
 from bkctl.server.requests import read_throttle
+from bkctl.server.requests.connection import Connection
 from bkctl.server.requests.read_throttle import ReadThrottle, ThrottleState
 from bkctl.server.statistics import BookieStatistics
 from bkctl.storage import directory_storage
@@ -180,8 +182,8 @@ async def rests(tmp_path, monkeypatch, reading, *, flushed=True, adding=None, pl
         monkeypatch.setattr(read_throttle, "cpu_wait_ns", lambda: server.statistics.now_ns() * 1_000)
         monkeypatch.setattr(read_throttle, "_SAMPLE_NS", 1)
         monkeypatch.setattr(read_throttle, "_PAUSE_NS_MIN", 1)
-        ended, rested = [], ReadThrottle._resume
-        monkeypatch.setattr(ReadThrottle, "_resume", lambda *both: ended.append(rested(*both)))
+        resume = create_autospec(Connection.resume, side_effect=Connection.resume)
+        monkeypatch.setattr(Connection, "resume", resume)
         writer, reader = await Wire.to(server), await Wire.to(server)
         for entry_id in range(2):
             assert (await writer.ask(add(7, entry_id))).rc == 0
@@ -194,7 +196,7 @@ async def rests(tmp_path, monkeypatch, reading, *, flushed=True, adding=None, pl
         for entry_id in range(5):
             assert (await writer.ask(add(9, entry_id))).rc == 0
             assert await reading(reader) == entry(7, 0)
-        return len(ended)
+        return sum(call.args[1] == "read throttle" for call in resume.call_args_list)
 
 
 @pytest.mark.parametrize("where", ["write cache", "read cache", "disk"])
