@@ -34,7 +34,7 @@ from bkctl.monitoring.snapshot import (
     Snapshot,
     StoreState,
 )
-from bkctl.monitoring.sources.hosts import hosts_of
+from bkctl.monitoring.sources.api import hosts_of
 from bkctl.monitoring.sources.obstacles import cause_of
 from bkctl.monitoring.under_replication import (
     describe_replication,

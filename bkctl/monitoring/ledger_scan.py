@@ -27,8 +27,7 @@ from bkctl.monitoring.snapshot import (
     Reading,
     ReplicationMarker,
 )
-from bkctl.monitoring.sources.api import ClusterSource, Member
-from bkctl.monitoring.sources.hosts import hosts_of
+from bkctl.monitoring.sources.api import ClusterSource, Member, hosts_of
 from bkctl.monitoring.sources.obstacles import cause_of, find_obstacle
 from bkctl.monitoring.sources.racks import RackCheck, Racks
 from bkctl.monitoring.stream_ledgers import StreamLedgers

@@ -4,13 +4,16 @@ Each method makes one attempt, and either returns a result or raises BkctlError,
 poller decides when to call it, how to handle a failure, and how long a result stays valid.
 """
 
-from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Protocol
 
 from bkctl.formats.availability import Availability
+from bkctl.formats.bookie_id import spelled_address
 from bkctl.formats.events import Event
+from bkctl.formats.service_info import BOOKIE_RPC, HOST_PROPERTY
 from bkctl.monitoring.snapshot import (
+    Bookie,
     BookieState,
     BookieStatistics,
     ClusterIdentity,
@@ -21,6 +24,7 @@ from bkctl.monitoring.snapshot import (
     StoreState,
     StreamRow,
 )
+from bkctl.placement.hosts import Hosts
 from bkctl.types import BookieId, LedgerId, LedgerMetadata, Versioned
 
 if TYPE_CHECKING:
@@ -91,3 +95,14 @@ class ClusterSource(Protocol):
         """Return the entries of the ledger that this bookie stores."""
 
     async def close(self) -> None: ...
+
+
+def hosts_of(bookies: Iterable[Member | Bookie]) -> Hosts:
+    """Return the hosts that several of these bookies share, from registrations that were already read."""
+    addresses, declared = {}, {}
+    for bookie in bookies:
+        bookie_id = BookieId(bookie.bookie_id)
+        found = next((e for e in bookie.endpoints if e.protocol == BOOKIE_RPC), spelled_address(bookie_id))
+        if found is not None:
+            addresses[bookie_id], declared[bookie_id] = found.host, bookie.properties.get(HOST_PROPERTY, "")
+    return Hosts.of(addresses, declared)
