@@ -281,7 +281,11 @@ class OverwriteCheck:
             self._reject_conflict(writer)
         elif add.store():
             self._remove_first(writer)
-            if ledger.leftovers:
+            # A later event may have rejected the add, which then leaves the leftover in place.
+            if (
+                ledger.leftovers
+                and ledger.directory.cached_entry(ledger.ledger_id, add.entry_id) == add.entry
+            ):
                 ledger.directory.shrink_leftovers(ledger, add.entry_id, read_header(add.entry).lac)
         else:
             self._when_capacity_available(partial(self._resume, writer, {}))

@@ -335,6 +335,19 @@ async def test_the_other_replicas_decide_about_the_late_adds_of_a_deleted_ledger
         assert stored == entries("new0 new1" if expected == OK else "old0 old1")
 
 
+async def test_a_held_add_that_is_rejected_does_not_expose_a_leftover_to_a_recovery(tmp_path):
+    async with world(tmp_path, **CHECKED) as w:
+        await write_old(w)
+        await w.server.flush()
+        await asyncio.sleep(1)
+        await create(w, token=2, ctime_ms=1)  # with this clock, the old entries are not provably older
+        with slow_disk():
+            adding = await held(await Wire.to(w.server), entries("new0"))
+            await w.wire.ask(fence(7))
+        assert await adding == [FENCED]
+        assert await w.read(7, 0, fencing=True) == "EUNKNOWNLEDGERSTATE"
+
+
 # -- recovery adds without space (B5, B10, B11) ---------------------------------------------------
 
 RECOVERY, READ_ONLY = v2.RECOVERY_ADD | v2.HIGH_PRIORITY, "EREADONLY"
