@@ -312,6 +312,8 @@ class Bookie:
                 return position
             if add.verdict is not None and add.belongs_here:  # the ledger accepts only some entries
                 end = end_of_same(buffer, position, end, add.verdict.belongs_here)
+        if end > journal_format.RECORD_BYTES_MAX:  # only the size of the first record has been checked
+            end = min(end, position + record_bytes + journal_format.RECORD_BYTES_MAX)
         directory = descriptor.directory
         cache = directory.active
         if record_bytes > cache.capacity:

@@ -2,10 +2,14 @@
 
 import random
 from collections import Counter
+from functools import partial
 from types import SimpleNamespace
 
-from bkctl.errors import BookKeeperError, LedgerFencedError, WriteError
+import pytest
+
+from bkctl.errors import BookKeeperError, IncorrectParameterError, LedgerFencedError, WriteError
 from bkctl.formats import request_v2 as v2
+from bkctl.formats.journal import RECORD_BYTES_MAX
 from bkctl.formats.result_code import ResultCode, code_of_error
 from bkctl.quorum.schedule import RoundRobinSchedule
 from bkctl.server.admission.fence_check import AddVerdict, FenceCheck, FenceCheckPendingError
@@ -220,3 +224,17 @@ def test_the_first_rule_that_applies_decides_on_every_path():
         )
         assert scenario.checkpoints or not expected.endswith("waits"), (seed, c)
     assert sorted(applied) == [*range(len(rules(c)))]
+
+
+@pytest.mark.system
+def test_a_record_that_a_replay_would_reject_is_not_stored_as_part_of_a_run():
+    healthy = SimpleNamespace(is_known=True, **{name: values[0] for name, values in FACTS.items()})
+    scenario = Scenario(healthy, MemoryStorage(), ledger_id=1)
+    scenario.directory.active = WriteCache(2 * RECORD_BYTES_MAX)
+    small = add(1, 60).encode()
+    frames = bytearray(small + add(1, 61, bytes(RECORD_BYTES_MAX)).encode())
+    process = partial(scenario.bookie.process_adds, scenario, frames, memoryview(frames), end=len(frames))
+    stop = process(position=0)
+    assert stop == len(small)
+    with pytest.raises(IncorrectParameterError, match="exceeds the limit"):
+        process(position=len(small))
