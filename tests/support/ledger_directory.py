@@ -36,12 +36,13 @@ class Disk:
         self.storage.open()
         self.directory: DirectoryStorage = self.storage.directories[0]
         self.log_bytes = log_bytes
+        self.cleared: set[int] | None = None  # by default all, because the index is the directory's own
         self.collector = DirectoryCollector(
             self.current,
             self.fs,
             self.directory,
             open_metadata=lambda: EntryLogMetadataIndex.open(self.current / "metadata-cache"),
-            is_cleared=lambda _: True,  # this index is always the directory's own
+            is_cleared=lambda ledger_id: self.cleared is None or ledger_id in self.cleared,
         )
 
     def add(self, ledger_id: int, *entry_ids: int, mark: int = 0) -> None:

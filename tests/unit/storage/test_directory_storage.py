@@ -12,6 +12,7 @@ from bkctl.formats.index import entry_key
 from bkctl.formats.journal import JournalRecord, RecordKind, identity_record
 from bkctl.storage.directory_storage import DirectoryStorage
 from bkctl.storage.fs import OsFs
+from bkctl.storage.index import LedgersIndex, LocationsIndex
 from bkctl.storage.ledger_storage import LedgerStorage, StorageSettings
 from bkctl.storage.write_cache import WriteCache
 from tests.unit.storage.faulty_fs import FaultyFs
@@ -408,10 +409,10 @@ def test_a_flush_that_only_an_index_failed_writes_no_entry_twice(
     add(directory, 1, 0)
     assert directory.rotate()
 
-    def fail() -> None:
+    def fail(_index: LedgersIndex) -> None:
         raise OSError("no space")
 
-    monkeypatch.setattr(directory._ledgers, "sync", fail)
+    monkeypatch.setattr(LedgersIndex, "sync", fail)
     for _ in range(3):
         with pytest.raises(OSError, match="no space"):
             directory.flush()
@@ -607,8 +608,10 @@ def test_read_ahead_looks_up_few_entries_if_they_are_large(tmp_path, monkeypatch
     for entry_id in range(12):
         add(directory, 1, entry_id, bytes(50 * KIB))
         flush(directory)
-    get, counts = directory._locations.get, []
-    monkeypatch.setattr(directory._locations, "get", lambda keys: counts.append(len(keys)) or get(keys))
+    get, counts = LocationsIndex.get, []
+    monkeypatch.setattr(
+        LocationsIndex, "get", lambda index, keys: counts.append(len(keys)) or get(index, keys)
+    )
     for entry_id in range(2):
         directory.load_entries([(1, entry_id)])
     assert counts == [1, 1, 8]

@@ -37,7 +37,7 @@ class Log:
         disk.flush()
         disk.delete(DELETED)
         disk.directory.create_ledger(LIVE, KEY)
-        disk.collector.unindexed._is_cleared = DELETED.__eq__
+        disk.cleared = {DELETED}
 
     def write(self, *entries, sealed=True):
         self.path.unlink()

@@ -14,6 +14,7 @@ from bkctl.formats.index import entry_key
 from bkctl.formats.request_v2 import pack_records, unpack_records
 from bkctl.storage.directory_storage import DirectoryStorage
 from bkctl.storage.fs import OsFs
+from bkctl.storage.index import LocationsIndex
 from bkctl.storage.ledger_storage import LedgerStorage, StorageSettings
 
 KEY = b"k" * 20
@@ -137,18 +138,18 @@ def test_the_lookup_is_repeated_once_if_a_compaction_has_deleted_the_log(
     entries = [add(directory, 1, n) for n in range(3)]
     flush(directory)
     directory.read_cache.discard(b"", [1])
-    get = directory._locations.get
+    get = LocationsIndex.get
     asked = []
 
-    def first_the_old_log(keys: list[bytes]) -> list[int]:
+    def first_the_old_log(index: LocationsIndex, keys: list[bytes]) -> list[int]:
         asked.append(keys)
-        found = get(keys)
+        found = get(index, keys)
         return [at + (9 << 32) for at in found] if len(asked) == 1 else found
 
-    monkeypatch.setattr(directory._locations, "get", first_the_old_log)
+    monkeypatch.setattr(LocationsIndex, "get", first_the_old_log)
     assert some(directory, 1, 0, 3, 1 << 20) == entries
     assert len(asked) == 2
-    monkeypatch.setattr(directory._locations, "get", lambda *_: [(9 << 32) + 2000])
+    monkeypatch.setattr(LocationsIndex, "get", lambda *_: [(9 << 32) + 2000])
     with pytest.raises(FileNotFoundError):
         directory.load_records(1, 0, 3, 1 << 20)
 

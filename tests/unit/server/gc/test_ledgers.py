@@ -12,6 +12,7 @@ from typing import Any
 import pytest
 
 from bkctl.formats import request_v2 as v2
+from bkctl.formats.bookie_history import DELETED_NAME, GIVEN_AWAY_NAME
 from bkctl.formats.underreplication import lock_path
 from bkctl.metadata.api import ANY_VERSION
 from bkctl.metadata.drivers.memory import MemoryStore
@@ -91,15 +92,13 @@ async def test_nothing_is_deleted_if_another_cluster_has_replaced_the_store(
 
 
 async def test_nothing_is_deleted_while_the_deletion_cannot_be_recorded(tmp_path: Path) -> None:
-    def failing(*_arguments: object) -> None:
-        raise OSError(errno.EIO, "Input/output error")
-
     async with world(tmp_path) as w:
         await w.add(100, [0])
-        w.server.guard.history._save = failing  # type: ignore[assignment, method-assign]
-        assert "Input/output error" in str(await w.collect())
+        for name in (DELETED_NAME, GIVEN_AWAY_NAME):
+            (w.server.guard.history.directories[0] / f"{name}.new").mkdir()
+        assert "Is a directory" in str(await w.collect())
         await w.create(described("a", last=0), 100)
-        assert "Input/output error" in str(await w.collect())
+        assert "Is a directory" in str(await w.collect())
         assert w.held() == {100}
 
 

@@ -190,6 +190,7 @@ async def test_a_configured_suspension_stops_only_a_periodic_compaction(tmp_path
         await assert_all_readable(w)
 
 
+@pytest.mark.system
 async def test_a_forced_request_awaits_the_major_pass_that_a_resume_allows(tmp_path):
     async with bookie_on_small_disks(tmp_path, minorCompactionThreshold="0.6", **SLOW) as w:
         collector = w.server.collector

@@ -16,7 +16,7 @@ from bkctl.storage.fs import OsFs
 from bkctl.storage.gc import log_usage
 from bkctl.storage.gc.directory import CompactionStoppedError
 from bkctl.storage.gc.log_usage import read_metadata
-from bkctl.storage.index import EntryLogMetadataIndex
+from bkctl.storage.index import EntryLogMetadataIndex, LocationsIndex
 from bkctl.types import DigestType
 from tests.support.collection import run_to_end
 from tests.support.ledger_directory import KEY, KIB, Disk, entry_of
@@ -83,7 +83,7 @@ def test_no_log_counts_as_closed_while_a_flush_that_wrote_it_has_failed(
     disk.add(1, *range(12))
     assert disk.directory.rotate()
     with monkeypatch.context() as patch:
-        patch.setattr(disk.directory._locations, "put", refuse)
+        patch.setattr(LocationsIndex, "put", refuse)
         with pytest.raises(OSError, match="no"):
             disk.directory.flush()
     assert disk.directory.closed_log_ids() is None

@@ -21,7 +21,7 @@ class Model:
 
     def __init__(self, disk):
         self.disk, self.marks, self.cleared, self._next_mark = disk, {}, set(), count()
-        disk.collector.unindexed._is_cleared = self.cleared.__contains__
+        disk.cleared = self.cleared
 
     def add(self, ledger_id, entry_id):
         mark = self.marks[ledger_id, entry_id] = next(self._next_mark) % 256
