@@ -58,7 +58,7 @@ class Agenda:
 
     def begin_pass(self, state: DirectoryState | None, now_s: float) -> bool:
         """Begin the next pass of the round, or return False if none is due."""
-        goal = state and planner.choose_goal(self._policy, state)
+        goal = None if state is None else planner.choose_goal(self._policy, state)
         if goal is None or (goal.is_scheduled and goal.kind in self._finished):
             return False
         self.running = Pass(goal, now_s)
