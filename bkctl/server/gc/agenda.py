@@ -3,7 +3,7 @@
 A *compaction* replaces a few logs by one, a *pass* compacts all logs below a threshold, and a *round* runs
 the passes that are due. `worker` runs one round at a time, and reports each event here. Invariants:
 
-1. Only a round that began after a request's sweep answers it, because an earlier one may miss its garbage.
+1. Only a round that began after a request's sweep serves it, because an earlier one may miss its garbage.
 2. A round finishes each kind of scheduled pass at most once, although a pass may outlast its interval.
 3. What has failed is not retried before the next collection.
 """

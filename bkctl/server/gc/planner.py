@@ -126,7 +126,7 @@ class Stage(enum.IntEnum):
     SWEEPING = enum.auto()
     QUEUED = enum.auto()  # for the next round
     SERVING = enum.auto()  # that round has begun
-    ANSWERED = enum.auto()  # it has finished the pass, and continues with others that are due
+    SERVED = enum.auto()  # it has finished the pass, and continues with others that are due
     ENDED = enum.auto()  # the operator no longer waits
 
 
@@ -140,7 +140,7 @@ class Request:
     obstacle: str = ""
 
     def wants(self, kind: CompactionType) -> bool:
-        return kind in self.kinds and self.stage < Stage.ANSWERED
+        return kind in self.kinds and self.stage < Stage.SERVED
 
     def advance(self, completed: Stage) -> None:
         """Enter the next stage if the request is in the `completed` one."""

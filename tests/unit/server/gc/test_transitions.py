@@ -98,7 +98,7 @@ class Directory:
         self.is_queued, self.was_paused, own_round = True, False, self.rounds_begun + 1
         while self.rounds_ended < own_round:
             if self.rounds_begun < own_round:
-                assert all(map(request.wants, kinds)), "an earlier round has answered the request"
+                assert all(map(request.wants, kinds)), "an earlier round has served the request"
                 assert not request.obstacle
             yield
         is_served = any((own_round, kind) in self.passes for kind in kinds)
@@ -176,7 +176,7 @@ class Directory:
         return finished
 
 
-def test_each_request_is_answered_by_a_later_round_and_all_work_ends():
+def test_each_request_is_served_by_a_later_round_and_all_work_ends():
     policies, reached = [GcPolicy.of(load_bookie_settings(None, each)) for each in SETTINGS], Counter()
     for seed in range(120):
         print("seed", seed)
