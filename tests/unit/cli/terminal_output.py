@@ -1,7 +1,8 @@
 """Fixtures that run commands as on a terminal of 80 columns."""
 
 import sys
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from types import SimpleNamespace
 
 import pytest
 
@@ -36,3 +37,9 @@ def four_bookies(uri: str, monkeypatch: pytest.MonkeyPatch) -> Iterator[Scripted
     cluster.start()
     yield cluster
     cluster.stop()
+
+
+def answer_prompts(patch: pytest.MonkeyPatch, answer: Callable[[], str]) -> None:
+    """Make stdin and stderr a terminal, on which the result of `answer` is typed at each prompt."""
+    patch.setattr(sys, "stdin", SimpleNamespace(isatty=lambda: True, readline=lambda: f"{answer()}\n"))
+    patch.setattr(sys.stderr, "isatty", lambda: True)

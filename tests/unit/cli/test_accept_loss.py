@@ -9,7 +9,6 @@ from typing import Any
 
 import pytest
 
-from bkctl.cli import confirm
 from bkctl.errors import MetadataLostError
 from bkctl.metadata.cookies import CookieManager
 from bkctl.metadata.ledgers import LedgerManager
@@ -19,6 +18,7 @@ from tests.unit.cli.conftest import Bkctl, Result
 from tests.unit.cli.inspection_helpers import flip
 from tests.unit.cli.results import items
 from tests.unit.cli.small_cluster import SmallCluster, small_cluster
+from tests.unit.cli.terminal_output import answer_prompts
 
 PAYLOADS = [b"entry %d" % n for n in range(10)]
 GIVEN_UP = "entry 4 had no intact replica and was given up by an operator on 20"
@@ -47,8 +47,7 @@ def cluster(shared: SmallCluster, monkeypatch: pytest.MonkeyPatch) -> SmallClust
 
 def typed(bkctl: Bkctl, answer: str, *words: str) -> Result:
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(confirm, "_can_prompt", lambda options: True)
-        patch.setattr(confirm, "_read_answer", lambda _terminal: answer)
+        answer_prompts(patch, lambda: answer)
         return bkctl(*words)
 
 
@@ -85,12 +84,11 @@ def test_decommission_still_accepts_a_loss_with_yes(
 def test_decommission_gives_up_only_what_the_prompt_showed(
     bkctl: Bkctl, cluster: SmallCluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def answer(_terminal: object) -> str:
+    def answer() -> str:
         flip(cluster, "a", 7, 8)
         return "b"
 
-    monkeypatch.setattr(confirm, "_can_prompt", lambda options: True)
-    monkeypatch.setattr(confirm, "_read_answer", answer)
+    answer_prompts(monkeypatch, answer)
     (tmp_path / "loss").write_text("7")
     assert (
         "7:8-8" in row(bkctl, f"bookie decommission b --accept-loss {tmp_path}/loss", 7)["ledgers"][0]["lost"]

@@ -21,8 +21,6 @@ from tests.unit.cli.metadata_fixtures import create_ledgers, in_store
 def operations(bkctl, uri, monkeypatch):
     monkeypatch.setenv("BKCTL_METADATA_URI", uri)
     monkeypatch.setenv("SUDO_USER", "alice")
-    monkeypatch.setattr(audit, "_WRITE_S", 60)
-    monkeypatch.setattr(audit, "_WRITE_AFTER_FAILURE_S", 60)
     monkeypatch.setattr(audit, "ANNOUNCE_AFTER_S", 60)
     return lambda: json.loads(bkctl("events", "--filter", "kind=operation", "-o", "json").out)["items"]
 

@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 
 from bkctl.formats import cookie
+from bkctl.runtime import resolver
 from bkctl.server import advertised_address
 from tests.unit.cli.conftest import Bkctl
 
@@ -14,8 +15,10 @@ from tests.unit.cli.conftest import Bkctl
 @pytest.fixture(autouse=True)
 def _machine(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delenv("KUBERNETES_SERVICE_HOST", raising=False)
-    monkeypatch.setattr(advertised_address, "_machine_ip", lambda _settings: "192.0.2.7")
-    monkeypatch.setattr(advertised_address, "_name_of", lambda _ip: "b7.example")
+    addresses = {"b7.example": "192.0.2.7"}
+    monkeypatch.setattr("socket.gethostname", lambda: "b7.example")
+    monkeypatch.setattr(resolver, "resolve_blocking", lambda host: [addresses.get(host, host)])
+    monkeypatch.setattr(resolver, "reverse_blocking", lambda _ip: "b7.example")
 
 
 def items(bkctl: Bkctl, tmp_path: Path, *words: str) -> list[dict[str, Any]]:

@@ -285,6 +285,17 @@ def test_a_shell_can_return_to_a_cluster_without_a_name(two):
     assert (f"use {uri}" in result.err, two.changed()) == (True, ["meant"])
 
 
+class LazyInput(io.StringIO):
+    """A pipe whose lines are produced only when they are read."""
+
+    def __init__(self, lines):
+        super().__init__()
+        self.lines = lines
+
+    def readline(self, _limit=-1):
+        return next(self.lines, "")
+
+
 @pytest.mark.parametrize("way", [*OPTIONS, *DEFAULTS])
 def test_a_shell_keeps_its_cluster_when_another_terminal_changes_the_files(two, tmp_path, monkeypatch, way):
     def lines():
@@ -294,7 +305,7 @@ def test_a_shell_keeps_its_cluster_when_another_terminal_changes_the_files(two, 
         (tmp_path / "other.conf").replace(tmp_path / "meant.conf")
         yield shlex.join(DELETE)
 
-    monkeypatch.setattr("bkctl.cli.commands.repl.app._stdin_lines", lines)
+    monkeypatch.setattr("sys.stdin", LazyInput(lines()))
     assert (two.run(["repl"], {way: "meant"}).code, two.changed()) == (0, ["meant"])
 
 
@@ -475,7 +486,7 @@ def test_an_open_shell_rejects_another_cluster_at_its_address(two, monkeypatch, 
         two.redirect()
         yield shlex.join(DELETE)
 
-    monkeypatch.setattr("bkctl.cli.commands.repl.app._stdin_lines", lines)
+    monkeypatch.setattr("sys.stdin", LazyInput(lines()))
     assert (two.run(["repl"], {way: "meant"}).code, two.is_first_store_unchanged()) == (4, True)
 
 

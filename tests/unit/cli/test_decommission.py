@@ -12,6 +12,7 @@ from bkctl.operations import EvacuationOutcome
 from bkctl.operations.bookies import decommission, recover
 from bkctl.operations.bookies.recover import AffectedLedgers, find_affected_ledgers
 from bkctl.types import BookieId, MetadataState
+from tests.support.module_time import shorten_sleeps
 from tests.unit.cli.conftest import Bkctl
 from tests.unit.cli.metadata_fixtures import ENSEMBLE, create_ledgers, in_store, register, unregister
 
@@ -66,7 +67,7 @@ def test_an_active_writer_is_awaited_only_while_it_has_a_replacement(bkctl, uri,
 
     monkeypatch.setattr(decommission, "move_replicas", meet_writer)
     monkeypatch.setattr(decommission, "_free_bytes", AsyncMock(return_value=None))
-    monkeypatch.setattr(decommission, "_PAUSE_S", 0)
+    shorten_sleeps(monkeypatch, decommission)
     result = bkctl("bookie", "decommission", going, "--yes", "-o", "json", "-u", uri)
     (row,) = json.loads(result.out)["items"]
     reason = "its writer has no replacement bookie; add a bookie, and run the command again"

@@ -64,11 +64,17 @@ def test_units_run_existing_commands_and_do_not_restart_after_a_bad_configuratio
     assert bookie["SuccessExitStatus"] == str(int(BookieExitCode.INTERRUPTED))
 
 
+def install_at(monkeypatch: pytest.MonkeyPatch, program: str) -> None:
+    """Let Python's installation scheme and the PATH both lead to `program`."""
+    monkeypatch.setattr("sysconfig.get_path", lambda _name: str(Path(program).parent))
+    monkeypatch.setattr("shutil.which", {"bkctl": program}.get)
+
+
 @pytest.mark.parametrize(("directory", "protected"), [("/data", "yes"), ("/home/b/data", None)])
 def test_a_unit_does_not_hide_the_directories_of_its_bookie(
     bkctl: Bkctl, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, directory: str, protected: str | None
 ) -> None:
-    monkeypatch.setattr("bkctl.cli.commands.generate.app._program", lambda: Path("/usr/bin/bkctl"))
+    install_at(monkeypatch, "/usr/bin/bkctl")
     monkeypatch.setattr("sys.executable", "/usr/bin/python3")
     conf = tmp_path / "conf"
     conf.write_text(f"journalDirectories={directory}/j\nledgerDirectories={directory}/l\n")
@@ -79,7 +85,7 @@ def test_a_unit_does_not_hide_the_python_of_its_program(
     bkctl: Bkctl, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """As where pyenv or uv keep it: in the home of who installed bkctl."""
-    monkeypatch.setattr("bkctl.cli.commands.generate.app._program", lambda: Path("/opt/bkctl/bin/bkctl"))
+    install_at(monkeypatch, "/opt/bkctl/bin/bkctl")
     monkeypatch.setattr("bkctl.cli.commands.generate.unit_paths._HOMES", (tmp_path,))
     (tmp_path / "python3").touch()
     (tmp_path.parent / "python-of-the-environment").symlink_to(tmp_path / "python3")
@@ -89,7 +95,7 @@ def test_a_unit_does_not_hide_the_python_of_its_program(
 
 @pytest.fixture
 def outside_homes(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("bkctl.cli.commands.generate.app._program", lambda: Path("/usr/bin/bkctl"))
+    install_at(monkeypatch, "/usr/bin/bkctl")
     monkeypatch.setattr("sys.executable", "/usr/bin/python3")
 
 

@@ -1,6 +1,5 @@
 """`bkctl health`: codes, exit codes, mutes, and the forms for monitoring."""
 
-import asyncio
 import json
 from collections.abc import Iterator
 from dataclasses import replace
@@ -10,6 +9,7 @@ from unittest.mock import patch
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
+from bkctl.cli.event_loop import shared_loop
 from bkctl.errors import MetadataUnreachableError
 from bkctl.monitoring.health_codes import EXPLANATIONS
 from bkctl.monitoring.snapshot import GcStatistics, Replication
@@ -101,8 +101,8 @@ def test_subjects_of_a_code_are_one_row_and_with_detail_one_each(
 @pytest.fixture
 def virtual_time(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     """Run commands in virtual time, so that only a request that hangs can time out, and does so at once."""
-    with asyncio.Runner(loop_factory=InstantLoop) as runner:
-        monkeypatch.setattr("bkctl.cli.event_loop._shared_runner", runner)
+    monkeypatch.setattr("uvloop.new_event_loop", InstantLoop)
+    with shared_loop():
         yield
 
 

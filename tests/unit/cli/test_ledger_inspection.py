@@ -17,6 +17,7 @@ from bkctl.formats.result_code import ResultCode
 from bkctl.inspection import replicas, verify
 from bkctl.replicas import reader
 from bkctl.types import DigestType, LedgerId, MetadataState
+from tests.support.module_time import shorten_sleeps, step_clock
 from tests.unit.cli.conftest import Bkctl, Result
 from tests.unit.cli.inspection_helpers import flip
 from tests.unit.cli.results import items
@@ -44,7 +45,7 @@ def cluster(uri: str, monkeypatch: pytest.MonkeyPatch) -> Iterator[ScriptedClust
 @pytest.fixture
 def hasty(monkeypatch: pytest.MonkeyPatch) -> None:
     """Copies that may be on their way are looked for again at once."""
-    monkeypatch.setattr(replicas, "_IN_FLIGHT_S", 0.0)
+    shorten_sleeps(monkeypatch, replicas)
     monkeypatch.setattr(verify, "_REREAD_S", 0.0)
 
 
@@ -510,7 +511,7 @@ def test_off_a_terminal_progress_is_a_line_now_and_then(
 ) -> None:
     cluster.ledger(42, [b"x"] * 100)
     assert "verifying" not in bkctl("ledger", "verify", "42").err
-    monkeypatch.setattr(progress, "_LINE_INTERVAL_S", 0.0)
+    step_clock(monkeypatch, progress, 10)
     told = bkctl("ledger", "verify", "42").err.splitlines()
     assert len(told) == 3  # batches of 64 and 36 entries, and the summary
     assert told[1].startswith("verifying: 100 entries, at ledger 42, ")

@@ -14,6 +14,7 @@ from tests.support.sweeps import sweep
 from tests.unit.cli.conftest import Bkctl
 from tests.unit.cli.json_output import items
 from tests.unit.cli.metadata_fixtures import create_ledgers
+from tests.unit.cli.terminal_output import answer_prompts
 from tests.unit.cli.threaded_bookie import ThreadedBookie
 from tests.unit.inspection.scripted_cluster import scripted_cluster
 
@@ -116,8 +117,7 @@ def test_the_prompt_for_one_ledger_accepts_its_id_or_the_count(
 ) -> None:
     create_ledgers(uri, [MetadataState.CLOSED] * 4)
     assert bkctl("ledger", "delete", ledgers, "--confirm", "3").code == 4
-    give(monkeypatch, f"{answer}\n")
-    monkeypatch.setattr("bkctl.cli.confirm._can_prompt", lambda options: True)
+    answer_prompts(monkeypatch, lambda: answer)
     assert bkctl("ledger", "delete", ledgers).code == code
     assert len(states(bkctl)) == (4 if code else 3)
 

@@ -10,6 +10,7 @@ from bkctl.cli.commands.pulsar import orphans
 from bkctl.formats.oxia import key_hash
 from bkctl.runtime.timestamps import now_ms
 from bkctl.types import DigestType, LedgerMetadata, MetadataState, Segment
+from tests.support.module_time import step_clock
 from tests.support.oxia_server import OxiaServer
 from tests.unit.cli.conftest import Bkctl, Result
 from tests.unit.inspection.scripted_cluster import scripted_cluster
@@ -46,11 +47,7 @@ def put_with_parents(server: OxiaServer) -> None:
 @pytest.fixture
 def server(bkctl: Bkctl, monkeypatch: pytest.MonkeyPatch) -> Iterator[OxiaServer]:
     """The commands do not wait between their scans, and everything is two hours old."""
-
-    async def pause(wait_ms: int, found: str) -> None:
-        pass
-
-    monkeypatch.setattr(orphans, "_pause", pause)
+    step_clock(monkeypatch, orphans, 3600)
     monkeypatch.setattr(orphans, "now_ms", lambda: now_ms() + 7_200_000)
     with OxiaServer(["broker", "bookkeeper"]) as server:
         monkeypatch.setenv("BKCTL_METADATA_URI", server.uri("bookkeeper"))

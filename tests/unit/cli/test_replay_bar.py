@@ -14,13 +14,14 @@ from bkctl.cli import progress
 from bkctl.cli.commands.bookie import replay_bar as module
 from bkctl.cli.options import GlobalOptions
 from bkctl.server.replay import ReplayState
+from tests.support.module_time import step_clock
 
 
 @pytest.mark.parametrize("terminal", [True, False])
 def test_a_bar_shows_the_replay_on_a_terminal_alone(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], terminal: bool
 ) -> None:
-    monkeypatch.setattr(progress, "_DRAWN_INTERVAL_S", 0.0)
+    step_clock(monkeypatch, progress, 1)
     app = typer.Typer()
     errors: list[BaseException] = []
     monkeypatch.setattr(threading, "excepthook", lambda args: errors.append(args.exc_value))

@@ -6,12 +6,13 @@ import json
 import random
 import re
 from dataclasses import dataclass, replace
-from unittest.mock import AsyncMock
 
 import jmespath
 import pytest
 import yaml
 
+from bkctl.cli.commands.pulsar import orphans
+from tests.support.module_time import step_clock
 from tests.support.sweeps import sweep
 from tests.unit.cli.declared_traits import NODES, TRAITS
 from tests.unit.cli.listed_cluster import listed
@@ -256,7 +257,7 @@ def first_cell(line):
 
 @pytest.fixture(autouse=True)
 def _no_wait_for_brokers(monkeypatch):
-    monkeypatch.setattr("bkctl.cli.commands.pulsar.orphans._pause", AsyncMock())
+    step_clock(monkeypatch, orphans, 3600)
 
 
 def check_combinations(cluster, line, seed):

@@ -9,10 +9,11 @@ import pytest
 
 from benchmarks.measurements.many_ledgers import shapes, write_ledgers
 from bkctl.__main__ import main
-from bkctl.cli import operation_events
+from bkctl.cli import operation_events, progress
 from bkctl.cli.shared.ledger_rows import LEDGER_COLUMNS, brief_ledger_row, ledger_row, with_stream
 from bkctl.streams.owners import StreamOwner
 from bkctl.types import LedgerId
+from tests.support.module_time import step_clock
 
 
 @pytest.fixture(scope="module")
@@ -55,7 +56,7 @@ def test_a_listing_shows_progress_only_if_it_goes_to_a_file(
 def test_one_snapshot_reports_its_scan_without_a_terminal(
     filled: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    monkeypatch.setattr("bkctl.cli.progress._LINE_INTERVAL_S", 0)
+    step_clock(monkeypatch, progress, 10)
     assert main(["top", "--once", "-u", filled]) == 0
     assert "scanning: 200 ledgers" in capsys.readouterr().err
 

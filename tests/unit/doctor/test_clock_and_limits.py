@@ -53,7 +53,7 @@ def test_what_the_kernel_reports_is_read_at_its_place(status: int, synchronised:
 def test_an_unknown_clock_synchronization_is_not_judged(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(clock, "_adjtimex", lambda: None)
+    monkeypatch.setattr("ctypes.CDLL", Mock(side_effect=OSError("no C library")))
     monkeypatch.setattr(clock.subprocess, "run", Mock(side_effect=FileNotFoundError("timedatectl")))
     assert clock.clock_facts().synchronised is None
 

@@ -651,9 +651,8 @@ def test_run_publishes_until_it_is_cancelled_and_wakes_on_demand() -> None:
     asyncio.run(run())
 
 
-def test_a_scan_continues_where_the_last_one_ended(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_scan_continues_where_the_last_one_ended() -> None:
     """It remembers damaged ledgers and looks at them again."""
-    monkeypatch.setattr("bkctl.monitoring.ledger_scan._SLACK_MS", 60_000)  # for a busy machine
 
     async def story(stage: Stage) -> None:
         stage.collector = ClusterPoller(stage.source, replace(QUICK, scan_ms_max=0), stage.clock)

@@ -6,7 +6,7 @@ from bkctl.errors import BadInputError, MetadataMigrationError, RefusedError
 from bkctl.metadata.api import ANY_VERSION
 from bkctl.metadata.event_history import EventHistory
 from bkctl.metadata.migration_target import UNFINISHED_PATH
-from bkctl.operations import BookKeeperAdmin, audit
+from bkctl.operations import BookKeeperAdmin
 from tests.support.pulsar_migration import PARTICIPANTS, Coordinator, migration, new_ledger, oxia, pulsar_uri
 
 pytestmark = pytest.mark.system  # Oxia's test double is expensive
@@ -144,8 +144,7 @@ async def test_a_copy_is_confirmed_only_by_the_flag_or_the_operator(migration, t
 
 
 @pytest.mark.parametrize("when", ["before", "after", "through Oxia"])
-async def test_a_repair_is_recorded_in_the_store_that_is_in_use(migration, monkeypatch, when) -> None:
-    monkeypatch.setattr(audit, "_WRITE_S", 60)
+async def test_a_repair_is_recorded_in_the_store_that_is_in_use(migration, when) -> None:
     async with migration as pulsar:
         uri = pulsar.new_uri if when == "through Oxia" else pulsar.cluster.uri
         if when != "before":

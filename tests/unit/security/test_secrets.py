@@ -88,9 +88,15 @@ def test_the_environment_holds_a_secret(monkeypatch: pytest.MonkeyPatch) -> None
         secrets.read_secret("env:ALICE", WHAT)
 
 
+@pytest.fixture(autouse=True)
+def prompted(monkeypatch: pytest.MonkeyPatch) -> dict[str, str]:
+    """The process's memory of typed secrets, which starts empty."""
+    monkeypatch.setattr(secrets, "_prompted", memory := {})
+    return memory
+
+
 def test_a_person_is_asked_once(monkeypatch: pytest.MonkeyPatch) -> None:
     asked: list[str] = []
-    monkeypatch.setattr(secrets, "_prompted", {})
     monkeypatch.setattr("sys.stdin", type("Terminal", (), {"isatty": lambda _: True})())
     monkeypatch.setattr("getpass.getpass", lambda text: asked.append(text) or "s3cret")
     assert [secrets.read_secret("prompt", WHAT) for _ in range(2)] == ["s3cret", "s3cret"]
@@ -99,7 +105,6 @@ def test_a_person_is_asked_once(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def test_each_cluster_has_its_own_prompted_secrets(monkeypatch):
     answers = iter(["first", "second"])
-    monkeypatch.setattr(secrets, "_prompted", {})
     monkeypatch.setattr("sys.stdin", type("Terminal", (), {"isatty": lambda _: True})())
     monkeypatch.setattr("getpass.getpass", lambda _: next(answers))
     for name, expected in ("prod", "first"), ("test", "second"), ("prod", "first"):
@@ -107,11 +112,15 @@ def test_each_cluster_has_its_own_prompted_secrets(monkeypatch):
         assert secrets.read_secret("prompt", WHAT) == expected
 
 
-def test_commands_of_a_process_need_not_ask_again(monkeypatch: pytest.MonkeyPatch) -> None:
-    secrets.prompt_for_cluster("")
-    monkeypatch.setattr(secrets, "_prompted", {WHAT: "s3cret"})
+def test_commands_of_a_process_need_not_ask_again(
+    monkeypatch: pytest.MonkeyPatch, prompted: dict[str, str]
+) -> None:
+    monkeypatch.setattr("getpass.getpass", lambda _: "s3cret")
+    with monkeypatch.context() as patch:
+        patch.setattr("sys.stdin", type("Terminal", (), {"isatty": lambda _: True})())
+        secrets.read_secret("prompt", WHAT)
     variables = secrets.prompted_secrets_environment()
-    monkeypatch.setattr(secrets, "_prompted", {})
+    prompted.clear()  # as in a new process
     assert secrets.prompted_secrets_environment() == {}
     for name, value in variables.items():
         monkeypatch.setenv(name, value)
@@ -119,7 +128,6 @@ def test_commands_of_a_process_need_not_ask_again(monkeypatch: pytest.MonkeyPatc
 
 
 def test_there_is_no_prompt_without_a_terminal(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(secrets, "_prompted", {})
     monkeypatch.setattr("sys.stdin", type("Pipe", (), {"isatty": lambda _: False})())
     with pytest.raises(BadInputError, match="cannot prompt without a terminal"):
         secrets.read_secret("prompt", WHAT)

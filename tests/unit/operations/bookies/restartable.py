@@ -13,21 +13,18 @@ from bkctl.formats.underreplication import encode_bookie
 from bkctl.metadata.api import MetadataTree
 from bkctl.metadata.store import MetadataStore
 from bkctl.operations import BookKeeperAdmin
-from bkctl.operations.bookies import rolling_restart, stop_check, stop_evidence
+from bkctl.operations.bookies import rolling_restart, stop_evidence
 from bkctl.types import BookieId, EntryId, LedgerId, LedgerMetadata, Segment
 from tests.conformance.tree_drivers import Driver
+from tests.support.module_time import shorten_sleeps
 from tests.unit.inspection.scripted_cluster import ScriptedBookie
 
 URI = "memory:///ledgers"
 
 
 def poll_quickly(patch: pytest.MonkeyPatch) -> None:
-    """Shorten the polling intervals, and let probes outlast a stall of the machine."""
-    patch.setattr(rolling_restart, "_POLL_S", 0.01)
-    patch.setattr(rolling_restart, "_CHECK_AGAIN_S", 0.01)
-    patch.setattr(rolling_restart, "_PROBE_MS", 60_000)
-    patch.setattr(stop_evidence, "_IN_FLIGHT_S", 0.01)
-    patch.setattr(stop_check, "_TIMEOUT_MS", 60_000)
+    """Shorten the polling intervals of restarts and stop checks."""
+    shorten_sleeps(patch, rolling_restart, stop_evidence)
 
 
 class RestartableCluster:

@@ -13,6 +13,7 @@ from bkctl.operations.bookies import decommission, evacuation
 from bkctl.operations.bookies.recover import delete_cookie_unless_needed
 from bkctl.types import LedgerId
 from tests.support.maintenance import reserve
+from tests.support.module_time import shorten_sleeps
 from tests.unit.cli.small_cluster import SmallCluster, small_cluster
 
 COOKIE = "/ledgers/cookies/b"
@@ -34,7 +35,7 @@ def cluster(shared: SmallCluster, monkeypatch: pytest.MonkeyPatch, tmp_path: Pat
     """Ledger 1 is on a and b. Bookie b is down."""
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
     monkeypatch.setattr(evacuation, "_POLL_S", 0.01)
-    monkeypatch.setattr(decommission, "_RETURN_POLL_S", 0.01)
+    shorten_sleeps(monkeypatch, decommission)
     shared.bring_back("filled")
     return shared
 

@@ -10,6 +10,7 @@ from bkctl.operations.bookies import lost_ends
 from bkctl.operations.bookies.evacuation import EvacuationOutcome
 from bkctl.replicas.lost_entries import ENTRY_ID_MAX, LostRange
 from bkctl.types import BookieId, EntryId
+from tests.support.module_time import shorten_sleeps
 from tests.unit.autorecovery.helpers import (
     bookies_missing_entries,
     evacuation_of,
@@ -196,7 +197,7 @@ async def test_nothing_is_given_up_while_bookies_come_back_after_an_outage(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Their sessions ended with that of the metadata store. They have all entries."""
-    monkeypatch.setattr(lost_ends, "_POLL_S", 0.01)
+    shorten_sleeps(monkeypatch, lost_ends)
     cluster = FakeCluster(3)
     sizes = {"ensemble_size": 1, "write_quorum_size": 1, "ack_quorum_size": 1}
     async with cluster.client() as client, cluster.client() as writing:

@@ -12,6 +12,7 @@ from bkctl.operations.bookies import verify
 from bkctl.operations.bookies.replicate import ReplicationOutcome
 from bkctl.replicas.checker import LedgerCheckResult
 from bkctl.types import BookieId, EntryId, LedgerId
+from tests.support.module_time import shorten_sleeps
 from tests.unit.autorecovery.helpers import lose_one, on_demand
 from tests.unit.client.fake_cluster import FakeCluster
 
@@ -116,9 +117,10 @@ async def test_a_slow_bookie_of_an_open_ledger_lacks_nothing_and_one_that_lost_a
             return found
 
         with (
-            patch.object(verify, "_LAG_S", 0),
+            pytest.MonkeyPatch.context() as monkeypatch,
             patch.object(parts.checker, "check", look_while_it_catches_up),
         ):
+            shorten_sleeps(monkeypatch, verify)
             (hole,) = await verify._find_missing(parts, ledger_id)
             assert (hole.bookie_id, hole.gone, list(hole.entry_ids())) == ("b2", False, [1])
             lossy[EntryId(1)] = lost
