@@ -111,8 +111,25 @@ class BlockingLedgerWriterAdv(BlockingLedgerWriter):
     An add returns only when all earlier entries are stored, so adding out of order needs several threads.
     """
 
-    add = waiting(LedgerWriterAdv.add)
-    append = waiting(LedgerWriterAdv.add)
+    _wrapped: LedgerWriterAdv
+
+    # This is not derived, because mypy would give a derived override the parameters of the base class.
+    def append(self, payload: Payload, entry_id: int | None = None) -> EntryId:
+        """Add an entry with the given id, and wait until it and all earlier entries are acknowledged.
+
+        Args:
+            payload: The content of the entry, as a bytes-like object.
+            entry_id: The id of the entry. It is required.
+
+        Returns:
+            The id of the entry.
+
+        Raises:
+            BookKeeperError: The add failed; see `LedgerWriterAdv.add`.
+        """
+        return self._loop.wait(self._wrapped.add(payload, entry_id))
+
+    add = append
 
 
 class BlockingLedgerReader(Wrapper[LedgerReader], Closeable):

@@ -41,6 +41,8 @@ async def with_asyncio(uri: str, number: int) -> None:
 def blocking(uri: str) -> None:
     bk = BlockingBookKeeper(uri)
     bk.create_ledger(ledger_id=42)
+    bk.create_ledger_adv().add(b"one", 0)
+    bk.create_ledger_adv().append(b"two", entry_id=1)
     reader = bk.open_ledger(42)
     bk.open_ledger_no_recovery(42)
     print(reader.read(0, 9), list(reader.entries(0, 9)), list(reader.tail(5)), reader.poll(5, 100))

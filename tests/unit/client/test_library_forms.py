@@ -48,7 +48,7 @@ FORMS = [
 
 BLOCKING_FORM = {asynchronous: synchronous for asynchronous, synchronous, _ in FORMS}
 # The asyncio `append` returns a future, so the blocking one derives from this method instead.
-WAITING_FORM = {client.LedgerWriter: "add", client.LedgerWriterAdv: "add", streams.LogWriter: "write"}
+WAITING_FORM = {client.LedgerWriter: "add", streams.LogWriter: "write"}
 
 
 def parameters(function, unpack: bool) -> object:
