@@ -4,13 +4,10 @@ import time
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
-from bkctl.native import loop
-
 if TYPE_CHECKING:
     import asyncio
 
 
-@loop
 def time_response(future: "asyncio.Future[Any]", finished: list[Any], begin: Callable[[], object]) -> None:
     """Append the nanoseconds until `future` is done to `finished`, or the future itself if it fails.
 

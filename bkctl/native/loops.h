@@ -34,7 +34,7 @@ enum { NEIGHBOURS = 66 }; /* consecutive ledger ids in one shard of a ShardedDic
 
 /* Attributes that the loops use, as interned strings. */
 #define FOR_EACH_NAME(DO) \
-    DO(_cancel_message) DO(_make_cancelled_error) DO(add_done_callback) DO(call_soon) DO(cancel) DO(cancelled) \
+    DO(_cancel_message) DO(_make_cancelled_error) DO(call_soon) DO(cancel) DO(cancelled) \
     DO(create_future) DO(done) DO(exception) DO(packing) DO(result) DO(run) DO(set_exception) DO(set_result) \
     DO(ack_quorum_size) DO(created_ms) DO(creator_token) DO(ctime_ms) DO(custom_metadata) DO(digest_type) DO(ensemble) \
     DO(ensemble_size) DO(first_entry_id) DO(format_version) DO(last_entry_id) DO(length) DO(password) DO(segments) \
@@ -295,7 +295,6 @@ PyObject *split_stripes(PyObject *module, PyObject *arguments);
 PyObject *stored_runs(PyObject *module, PyObject *arguments);
 PyObject *summarize_group(PyObject *module, PyObject *arguments);
 PyObject *take_add_run(PyObject *module, PyObject *arguments);
-PyObject *time_response(PyObject *module, PyObject *arguments);
 PyObject *unpack_batch(PyObject *module, PyObject *arguments);
 PyObject *user_records(PyObject *module, PyObject *arguments);
 PyObject *verify_batch(PyObject *module, PyObject *arguments);

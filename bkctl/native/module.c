@@ -45,7 +45,6 @@ static PyMethodDef methods[] = {
     {"stored_runs", stored_runs, METH_VARARGS, NULL},
     {"summarize_group", summarize_group, METH_VARARGS, NULL},
     {"take_add_run", take_add_run, METH_VARARGS, NULL},
-    {"time_response", time_response, METH_VARARGS, NULL},
     {"unpack_batch", unpack_batch, METH_VARARGS, NULL},
     {"user_records", user_records, METH_VARARGS, NULL},
     {"verify_batch", verify_batch, METH_VARARGS, NULL},
