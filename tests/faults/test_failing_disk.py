@@ -21,7 +21,6 @@ from bkctl.errors import BkctlError
 from bkctl.storage.entry_log import log_ids
 from bkctl.storage.fs import Buffer, OsFs
 from bkctl.storage.gc.log_usage import open_log, scan_log
-from bkctl.storage.journal import writer as journal_module
 from tests.sim.disk import Disk, Loss, SimFs
 from tests.sim.storage_node import StorageNode
 from tests.sim.storage_workloads import Work, adds_and_fences, check, checkpoints, overwrites
@@ -93,7 +92,6 @@ def failing(fault: Fault) -> Iterator[None]:
         patch.object(SimFs, "write", failing_write),
         patch.object(SimFs, "fdatasync", failing_sync),
         patch.object(SimFs, "fsync", failing_sync),
-        patch.object(journal_module, "_NO_SPACE_RETRY_S", 0.001),
     ):
         yield
 
