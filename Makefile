@@ -11,6 +11,8 @@ LOCKED := --no-deps --require-hashes -r
 LINTED := build/lint/_loops.abi3.so
 SANITIZED := build/sanitizers/_loops.abi3.so
 
+# The default tier has one worker for each core, because its tests rarely wait, and every worker collects all of them.
+DEFAULT_TIER_WORKERS := $(or $(WORKERS),logical --maxprocesses 4)
 WORKERS ?= 4 # twice the cores, because tests spend half of their time waiting for disks and processes
 INTEROP_WORKERS ?= 2 # fewer, because each one runs several JVMs
 PARALLEL := -q $(if $(STRICT),--strict-tiers) --dist loadgroup --no-loadscope-reorder -n
@@ -36,15 +38,18 @@ help: ## list the targets and their variables
 
 test: ON_COMPILER_ERROR := || echo "warning: the C extension cannot be compiled, so the tests run without it" >&2
 test: $(READY) native ## the default tier of tests, which needs only Python and make
-	$(PYTEST) $(WORKERS) --tier default
+	$(PYTEST) $(DEFAULT_TIER_WORKERS) --tier default
 
-test-system: needs-test-system native ## the system tier: ZooKeeper, terminals, shells, exhaustive sweeps and the manual's examples
+default-tier: $(READY) native ## select the tests of `make test` again by their value for their CPU time, in about 40 minutes: RESUME=1
+	$(BIN)/python -m tools.default_tier $(if $(RESUME),--resume) $(PYTEST) $(WORKERS) --tier default --no-budget
+
+test-system: needs-test-system native ## the system tier: ZooKeeper, terminals, shells, expensive tests, sweeps and the manual's examples
 	$(PYTEST) $(WORKERS) --tier system
 
 test-changed: $(READY) $(TIER_TOOLS) native ## the tests that import what has changed since a commit: BASE=main TIER=default,system
 	@tests=$$($(BIN)/python -m tools.changed_tests $(or $(BASE),main)) || exit; \
 	  test -n "$$tests" || { echo "no test concerns the changed files" >&2; exit 0; }; \
-	  $(PYTEST) $(WORKERS) --tier $(TIER) $$tests
+	  $(PYTEST) $(WORKERS) --tier $(TIER) --no-budget $$tests
 
 coverage: $(READY) $(TIER_TOOLS) native ## branch coverage of the tests and their subprocesses; fastest on Python 3.14: TIER=default,system TESTS=tests/unit/wire APPEND=1
 	$(BIN)/python -m tools.branch_coverage $(if $(APPEND),--append) $(PYTEST) $(WORKERS) --tier $(TIER) $(TESTS)
@@ -68,10 +73,10 @@ ci: $(READY) ## the checks of every commit, which .ci/run starts
 	STRICT=1 $(BIN)/python -m tools.suites ci
 
 core: $(READY) native ## the tests of formats, wire protocol and quorum logic, in half a minute
-	$(PYTEST) 2 --tier default $(CORE)
+	$(PYTEST) 2 --tier default --no-budget $(CORE)
 
-lowest: $(VENV)-lowest/.ready native ## the default tier, with the oldest dependencies that pyproject.toml allows
-	$(VENV)-lowest/bin/python -m pytest $(PARALLEL) $(WORKERS) --tier default \
+lowest: $(VENV)-lowest/.ready native ## the default tier and its deferred tests, with the oldest dependencies that pyproject.toml allows
+	$(VENV)-lowest/bin/python -m pytest $(PARALLEL) $(WORKERS) --tier default --no-budget \
 	  -k 'not generating_again_gives_the_committed_bytes' # these need grpcio-tools, which needs a newer grpcio
 
 lowest-short: needs-lowest-short $(VENV)-lowest/.ready native ## a few tests of each dependency in its oldest version; see tools/lowest_selection.py

@@ -22,11 +22,16 @@ from bkctl.storage.rocksdb import process as index_process
 from tests.support.ci_selection import CiSelection
 from tests.support.index_process_pool import IndexProcessPool
 from tests.support.name_server import name_server  # noqa: F401 # a fixture
-from tests.support.tiers import Tier, tier_of
+from tests.support.tiers import Tier, declared_tier_of
 from tests.support.virtual_time import InstantLoop
 from tests.support.zookeeper_server import ZooKeeperServer
 
-pytest_plugins = ["tests.support.tiers", "tests.support.isolation", "tests.support.boundary"]
+pytest_plugins = [
+    "tests.support.tiers",
+    "tests.support.isolation",
+    "tests.support.boundary",
+    "tests.support.budget",
+]
 
 # A test run in the background of a shell ignores SIGINT, and so would the programs that it starts.
 signal.signal(signal.SIGINT, signal.default_int_handler)
@@ -147,13 +152,13 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
 def _group(item: pytest.Item) -> str | None:
     """Return the group whose tests share a worker, because they share a fixture such as a cluster.
 
-    Outside the default tier, a test without such a fixture has no group, so that any worker may run it.
+    A test that is declared for another tier, and has no such fixture, may run on any worker.
     """
     fixtures = item._fixtureinfo.name2fixturedefs.values() if isinstance(item, pytest.Function) else ()
     scopes = {definitions[-1].scope for definitions in fixtures}
     if "package" in scopes:
         return str(item.path.parent)
-    if "module" in scopes or tier_of(item) is Tier.DEFAULT:
+    if "module" in scopes or declared_tier_of(item) is Tier.DEFAULT:
         return str(item.path)
     return None
 

@@ -16,7 +16,7 @@ NOT_SUITES = {
     "repeat tests": "check ci core coverage demo lowest-short test-all test-changed test-selection",
     "measure": "bench bench-curves bench-full-volume coverage-missing measure-storage",
     "write pages": "bench-table changes-page faults-page health-codes interop-table settings upstream-table",
-    "write other files": "completions dist docs-lock lock man native screens",
+    "write other files": "completions default-tier dist docs-lock lock man native screens",
     "prepare the work": "clean help oxia-executable setup",
 }
 # The directories without a target of their own, each with a module that uses it.

@@ -1,8 +1,8 @@
-"""A pytest plugin that keeps `make test` free of other programs and of expensive tests.
+"""A pytest plugin that keeps `make test` free of other programs.
 
 A test of the default tier fails if it starts a program that not every Linux has. Its PATH has only the
 allowed programs, so the same holds for its children. With `--strict-tiers`, as in CI, a test also fails if it
-is skipped, or if it takes too much CPU time for that tier.
+is skipped.
 """
 
 import os
@@ -22,7 +22,6 @@ BASIC_PROGRAMS = (
     "mkdir", "mkfifo", "mv", "printf", "readlink", "rm", "sed", "seq", "sh", "sleep", "sort", "tail", "tee",
     "test", "touch", "tr", "true", "uname", "uniq", "wc", "xargs", "yes",
 )  # fmt: skip
-CPU_S_MAX = 30.0  # about twice what the demo, the most expensive test, takes on a slow processor
 _SKIPPED = "it was skipped, but CI must run every test"
 _ADVICE = "mark the test `system`, so that it runs in `make test-system`"
 
@@ -37,7 +36,6 @@ class _Boundary:
                 (directory / name).symlink_to(os.path.abspath(program))
         self._is_enforced = False
         self._violations: list[str] = []
-        self._cpu_s_at_start = 0.0
 
     def record_start(self, program: str) -> None:
         """Record the start of an installed program. Tests may run their own files, and missing programs."""
@@ -56,7 +54,6 @@ class _Boundary:
         if is_default != self._is_enforced:  # otherwise, a shared fixture may have extended the PATH
             self._is_enforced = is_default
             os.environ["PATH"] = self._basic_path if is_default else self._full_path
-        self._cpu_s_at_start = _cpu_s()
 
     @pytest.hookimpl(wrapper=True)
     def pytest_runtest_makereport(
@@ -66,9 +63,6 @@ class _Boundary:
         violations, self._violations = self._violations, []
         if self._strict and report.skipped and tier_of(item) is not Tier.SEPARATE:
             violations.append(_SKIPPED)
-        cpu_s = _cpu_s() - self._cpu_s_at_start
-        if self._strict and self._is_enforced and report.when == "call" and cpu_s > CPU_S_MAX:
-            violations.append(f"it took {cpu_s:.0f} s of CPU time; make it cheaper, or {_ADVICE}")
         if violations:
             report.longrepr = "\n".join([*dict.fromkeys(violations), report.longreprtext])
             report.outcome = "failed"
@@ -84,15 +78,11 @@ class _Boundary:
         return report
 
 
-def _cpu_s() -> float:
-    """Return the CPU time of this process, and of the children that it has waited for."""
-    times = os.times()
-    return times.user + times.system + times.children_user + times.children_system
-
-
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption(
-        "--strict-tiers", action="store_true", help="fail skipped tests, and expensive ones in `make test`"
+        "--strict-tiers",
+        action="store_true",
+        help="fail skipped tests, and a `make test` far above its budget",
     )
 
 

@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 
 from bkctl import native
+from tests.support import deferred
 
 TESTS = Path(__file__).parents[1]
 FREE_BYTES_MIN = 4 << 30  # the files of concurrent tests, and the reserves of their bookies
@@ -39,13 +40,30 @@ _DIRECTORIES = {
 }
 _NOT_RUN = """\
 Not run:
-  make test-system   ZooKeeper, terminals, shells, exhaustive sweeps and the manual's examples
+  make test-system   ZooKeeper, terminals, shells, expensive tests, sweeps and the manual's examples
   make lint          formatting, types, prose and generated files
   make test-all      every suite, including long tests and those with Apache BookKeeper and Pulsar"""
 _NOT_COMPILED = "  make test          the C extension, once a C compiler and Python's headers are installed"
+_TIER = pytest.StashKey[Tier]()
 
 
 def tier_of(item: pytest.Item) -> Tier:
+    """Return the tier in which a test runs."""
+    if _TIER not in item.stash:
+        tier = declared_tier_of(item)
+        has_budget = tier is Tier.DEFAULT and not item.config.getoption("no_budget")
+        if has_budget and deferred.is_deferred(id_of(item), deferred.load()):
+            tier = Tier.SYSTEM
+        item.stash[_TIER] = tier
+    return item.stash[_TIER]
+
+
+def id_of(item: pytest.Item) -> str:
+    """Return a test's node id, without the group that xdist appends to it."""
+    return f"{item.parent.nodeid}::{item.name}"
+
+
+def declared_tier_of(item: pytest.Item) -> Tier:
     """Return the tier that a test's markers name, or else that of its directory."""
     of_directory = _tier_of_path(item.path)
     if of_directory in (Tier.LINT, Tier.SEPARATE):
@@ -71,8 +89,17 @@ def _runs_only_default(config: pytest.Config) -> bool:
     return _selected(config) == {Tier.DEFAULT}
 
 
+def runs_whole_default_tier(config: pytest.Config) -> bool:
+    """Return whether this run is `make test`, as opposed to a wider or narrower selection."""
+    is_altered = config.getoption("file_or_dir") or config.getoption("no_budget")
+    return _runs_only_default(config) and not is_altered
+
+
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--tier", default=",".join(Tier), help="the tiers to run; by default, %(default)s")
+    parser.addoption(
+        "--no-budget", action="store_true", help="keep the tests of tests/deferred.toml in the default tier"
+    )
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -111,7 +138,7 @@ def pytest_sessionfinish(session: pytest.Session) -> Generator[None]:
     yield
     config = session.config
     terminal = config.pluginmanager.get_plugin("terminalreporter")
-    if terminal and _runs_only_default(config) and config.args_source is config.ArgsSource.TESTPATHS:
+    if terminal and runs_whole_default_tier(config):
         terminal.write_line(_NOT_RUN)
         if native.compiled is None:
             terminal.write_line(_NOT_COMPILED)

@@ -7,13 +7,19 @@ import sys
 
 import pytest
 
+from tests.support.budget import BUDGET_S
 from tests.support.child_site import fixed_disk
 from tests.support.tiers import TESTS
 
 SAMPLE = """
 import contextlib, os, subprocess, sys
 import pytest
-from tests.support import boundary
+from tests.support import cpu_time, deferred
+
+deferred.load = lambda: {"test_sample.py": {"test_deferred": []}}
+
+def test_deferred():
+    pass
 
 def test_basic_programs():
     subprocess.run(["sh", "-c", "echo | cat"], check=True)
@@ -37,8 +43,8 @@ def test_tool_of_a_child():
 def test_skipped():
     pytest.skip()
 
-def test_expensive(monkeypatch):
-    monkeypatch.setattr(boundary, "_cpu_s", lambda: 3600)
+def test_expensive():
+    cpu_time.CpuClock.standard_s_since = lambda *_: float(os.environ.get("USED_S", 1))
 
 @pytest.mark.system
 def test_tool_in_its_tier():
@@ -62,7 +68,7 @@ def run_sample(tmp_path):
     (tmp_path / "tool").chmod(0o755)
 
     def run(*options):
-        plugins = ["-p", "tests.support.tiers", "-p", "tests.support.boundary"]
+        plugins = ["-p", "tests.support.tiers", "-p", "tests.support.boundary", "-p", "tests.support.budget"]
         variables = {
             "PATH": f"{tmp_path}:{os.environ['PATH']}",
             "PYTEST_ADDOPTS": "",
@@ -97,10 +103,35 @@ def test_make_test_rejects_tools_and_ends_with_what_it_has_not_run(run_sample):
     assert "make test-system" in output.rpartition("3 failed")[2]
 
 
-def test_ci_also_rejects_skipped_and_expensive_tests(run_sample):
+def test_ci_also_rejects_skipped_tests(run_sample):
     output = run_sample("--tier", "default,system", "--strict-tiers")
-    assert names(output, "PASSED") == {"basic_programs", "own_file", "tool_in_its_tier"}, output
-    assert names(output, "FAILED") == USE_TOOLS | {"skipped", "expensive"}
+    passed = {"basic_programs", "own_file", "expensive", "deferred", "tool_in_its_tier"}
+    assert names(output, "PASSED") == passed, output
+    assert names(output, "FAILED") == USE_TOOLS | {"skipped"}
+
+
+@pytest.mark.system
+@pytest.mark.parametrize("options", ["--tier system", "--tier default --no-budget"])
+def test_a_deferred_test_runs_in_the_system_tier_or_without_the_budget(run_sample, options):
+    assert names(run_sample(*options.split(), "-k", "deferred"), "PASSED") == {"deferred"}
+
+
+@pytest.mark.system
+@pytest.mark.parametrize(
+    ("used_s", "options", "exit_code"),
+    [
+        (BUDGET_S, "--strict-tiers", 0),
+        (2 * BUDGET_S, "", 0),
+        (2 * BUDGET_S, "--strict-tiers", 1),
+        (2 * BUDGET_S, "--strict-tiers -p xdist.plugin -n 1", 1),
+    ],
+)
+def test_an_exceeded_budget_is_reported_and_fails_ci(run_sample, monkeypatch, used_s, options, exit_code):
+    monkeypatch.setenv("USED_S", str(used_s))
+    output = run_sample("--tier", "default", "-k", "expensive", *options.split())
+    assert f"CPU budget: {used_s} of {BUDGET_S} standard seconds" in output
+    assert ("make default-tier" in output) == (used_s > BUDGET_S)
+    assert output.endswith(f"exit code {exit_code}"), output
 
 
 @pytest.mark.system
