@@ -5,10 +5,10 @@ Every autorecovery process runs a keeper, because the auditor may be Apache Book
 
 import asyncio
 import logging
-from contextlib import suppress
 
 from bkctl.errors import CorruptDataError, MetadataStoreError
 from bkctl.metadata.store import MetadataStore
+from bkctl.runtime.tasks import wait_for
 
 _RETRY_S = 1.0
 _WAIT_S_MAX = 60.0  # the store's clock may be adjusted meanwhile
@@ -32,9 +32,7 @@ async def keep_maintenance(store: MetadataStore) -> None:
             except MetadataStoreError as error:
                 log.debug("cannot check the maintenance of bookies: %s", error)
                 wait_s = _RETRY_S
-            with suppress(TimeoutError):
-                async with asyncio.timeout(wait_s):
-                    await changed.wait()
+            await wait_for(changed, wait_s)
     finally:
         end_watch()
 

@@ -12,6 +12,7 @@ from bkctl.bench.write import RoundRobinSender, bookies_of
 from bkctl.operations.ledgers.create import NewLedger
 from bkctl.operations.progress import ProgressCallback
 from bkctl.runtime.histogram import Histogram
+from bkctl.runtime.tasks import cancel
 
 if TYPE_CHECKING:
     import asyncio
@@ -94,8 +95,7 @@ class _TailWorkload:
             await self._writer.close()  # this ends the reader, too
             await following
         finally:
-            following.cancel()
-            await asyncio.gather(following, return_exceptions=True)
+            await cancel([following])
         return added, delivered
 
     def _send(self, first: int, count: int) -> "Iterator[tuple[asyncio.Future[object], range]]":

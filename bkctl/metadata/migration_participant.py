@@ -7,7 +7,6 @@ follow keeps its node, and so makes the migration fail.
 Source: Pulsar's DualMetadataStore.
 """
 
-import asyncio
 import logging
 from contextlib import suppress
 
@@ -17,6 +16,7 @@ from bkctl.metadata.api import ANY_VERSION, MetadataTree, Node, SessionState, Wa
 from bkctl.metadata.migration_guard import MigrationGuard
 from bkctl.metadata.migration_target import MigrationTarget
 from bkctl.runtime.batches import batched
+from bkctl.runtime.tasks import wait_for
 
 _READS_AT_ONCE = 500
 _RETRY_S = 1.0
@@ -62,9 +62,7 @@ class Participant:
             except MetadataStoreError as error:
                 log.debug("%s takes part in Pulsar's migration again shortly: %s", self._name, error)
                 retry_s = _RETRY_S
-            with suppress(TimeoutError):
-                async with asyncio.timeout(retry_s):
-                    await changed.wait()
+            await wait_for(changed, retry_s)
 
     async def _step(self) -> bool:
         """Do what the current phase requires, and return whether nothing remains to be done."""

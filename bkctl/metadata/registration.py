@@ -6,7 +6,6 @@ Source: upstream ZKRegistrationManager, ZKRegistrationClient.
 import asyncio
 import logging
 from collections.abc import Callable
-from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 
@@ -33,7 +32,7 @@ from bkctl.metadata.outage import Outage
 from bkctl.metadata.retry import RetryPolicy
 from bkctl.metadata.watched_bookies import WatchedBookies
 from bkctl.metadata.watcher import WatchTasks, event_watcher
-from bkctl.runtime.tasks import cancel
+from bkctl.runtime.tasks import cancel, wait_for
 from bkctl.types import Address, BookieId
 
 WRITABLE_PARENT = "available"
@@ -311,10 +310,7 @@ class RegistrationManager:
     async def _stay_registered(self, registration: _Registration) -> None:
         while True:
             is_healthy = not self.missing and self._tree.session_state is SessionState.CONNECTED
-            # Not `wait_for`, which in Python 3.11 drops a cancellation that coincides with the event.
-            with suppress(TimeoutError):
-                async with asyncio.timeout(None if is_healthy else _RETRY_MS / 1000):
-                    await self._changed.wait()
+            await wait_for(self._changed, None if is_healthy else _RETRY_MS / 1000)
             self._changed.clear()
             if self._tree.session_state is SessionState.SUSPENDED:
                 suspended_ms = (asyncio.get_running_loop().time() - self._suspended_s) * 1000

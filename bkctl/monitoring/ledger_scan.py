@@ -8,7 +8,6 @@ import asyncio
 import math
 from collections import Counter, deque
 from collections.abc import AsyncGenerator, Callable, Collection, Iterable, Sequence
-from contextlib import suppress
 from dataclasses import dataclass
 from operator import attrgetter
 from typing import Any
@@ -35,7 +34,7 @@ from bkctl.placement.hosts import NO_HOSTS
 from bkctl.pulsar.owners import describe_owner
 from bkctl.runtime import connection_errors, running_time
 from bkctl.runtime.batches import batched
-from bkctl.runtime.tasks import cancel
+from bkctl.runtime.tasks import cancel, wait_for
 from bkctl.runtime.timestamps import now_ms
 from bkctl.types import BookieId, LedgerId, LedgerMetadata, MetadataState
 
@@ -322,9 +321,7 @@ class LedgerScanner:
             await self.scan_once()
             took_s = loop.time() - started
             await asyncio.sleep(2 * took_s)
-            with suppress(TimeoutError):
-                async with asyncio.timeout(self._settings.scan_pause_ms / 1000 - 2 * took_s):
-                    await self._due.wait()
+            await wait_for(self._due, self._settings.scan_pause_ms / 1000 - 2 * took_s)
 
     async def scan_once(self, *, unthrottled: bool = False) -> None:
         """Run one scan.

@@ -8,7 +8,6 @@ the results of the others (see `cache`). The metadata of all ledgers is scanned 
 import asyncio
 import time
 from collections.abc import AsyncGenerator, Awaitable, Callable, Hashable
-from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from typing import Any
@@ -34,6 +33,7 @@ from bkctl.monitoring.snapshot import (
 from bkctl.monitoring.sources.api import ClusterSource, Member
 from bkctl.monitoring.under_replication import is_scan_outdated, under_replicated
 from bkctl.runtime import running_time
+from bkctl.runtime.tasks import wait_for
 from bkctl.types import BookieId, LedgerId, LedgerMetadata, Versioned
 
 _LAC_SHARE = 0.5  # share of the timeout for a LAC read, so that a hung bookie does not hide the others
@@ -109,9 +109,7 @@ class ClusterPoller:
             started = loop.time()
             yield await self.refresh()
             left_s = started + self.settings.refresh_ms / 1000 - loop.time()
-            with suppress(TimeoutError):
-                async with asyncio.timeout(max(left_s, 0.05)):
-                    await self._wake.wait()
+            await wait_for(self._wake, max(left_s, 0.05))
 
     async def collect_once(self) -> Snapshot:
         """Return one complete snapshot, after waiting for every bookie and scanning all ledgers.

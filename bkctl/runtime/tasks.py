@@ -21,6 +21,7 @@ async def cancel(tasks: Iterable["asyncio.Future[Any] | None"]) -> None:
 
 async def wait_for(event: asyncio.Event, timeout_s: float | None) -> None:
     """Wait until the event is set or the time has passed. None waits without a limit."""
+    # Not `asyncio.wait_for`, which in Python 3.11 drops a cancellation that coincides with the event.
     with suppress(TimeoutError):
         async with asyncio.timeout(timeout_s):
             await event.wait()

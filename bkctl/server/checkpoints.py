@@ -4,11 +4,11 @@ import asyncio
 import logging
 import math
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
 from functools import partial
 
 from bkctl.config.bookie import BookieSettings
 from bkctl.errors import CorruptDataError
+from bkctl.runtime.tasks import wait_for
 from bkctl.server.bookie import Bookie
 from bkctl.server.directories.isolation import FailureIsolation
 from bkctl.server.directories.labels import LabelWriter
@@ -72,9 +72,7 @@ class CheckpointSchedule:
         now_s = asyncio.get_running_loop().time
         timeout_s, defer_until_s = self._interval_s, -math.inf
         while True:
-            with suppress(TimeoutError):
-                async with asyncio.timeout(timeout_s):
-                    await self._wanted.wait()
+            await wait_for(self._wanted, timeout_s)
             defers = self._wanted.is_set() and now_s() < defer_until_s and self._checkpointer.can_defer_marks
             timeout_s = min(self._interval_s, _DEFERRAL_S) if defers else self._interval_s
             self._wanted.clear()

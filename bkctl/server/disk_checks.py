@@ -8,6 +8,7 @@ from functools import partial
 from bkctl.config.bookie import BookieSettings
 from bkctl.formats.small_files import LogMark
 from bkctl.runtime import running_time
+from bkctl.runtime.tasks import wait_for
 from bkctl.server.bookie import Bookie
 from bkctl.server.directories.directory_set import DirectorySet
 from bkctl.server.directories.isolation import FailureIsolation
@@ -77,9 +78,7 @@ class DiskChecks:
             self._mode.publish_soon()
             self._collector.update_disks(self._policy.reports)
             self._throttle.update()
-            with suppress(TimeoutError):
-                async with asyncio.timeout(self._policy.next_check_s):
-                    await self._due.wait()
+            await wait_for(self._due, self._policy.next_check_s)
             await self.check()
             if not self._dirty_marked:
                 await self.mark_dirty()

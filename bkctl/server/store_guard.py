@@ -27,6 +27,7 @@ from bkctl.errors import BkctlError
 from bkctl.formats.service_uri import Driver
 from bkctl.metadata.api import SessionState, Sharding
 from bkctl.metadata.generations import StoredGeneration
+from bkctl.runtime.tasks import wait_for
 from bkctl.server.rollback import verdict
 from bkctl.server.rollback.reconciler import Reconciler
 from bkctl.server.rollback.store_check import CheckedStore, OlderStoreError, refuse_store, require_own_store
@@ -143,9 +144,7 @@ class StoreGuard:
             else:
                 if self._raise_wanted:
                     wait_s = min(poll_s or _RAISE_INTERVAL_S, next_raise_s - loop.time())
-            with suppress(TimeoutError):
-                async with asyncio.timeout(wait_s):
-                    await self._wake.wait()
+            await wait_for(self._wake, wait_s)
 
     async def close(self) -> None:
         """Raise the generation for the latest ledgers, if the store and the disks respond in time."""

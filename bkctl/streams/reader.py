@@ -30,6 +30,7 @@ from bkctl.formats.loss_record import LossRecord
 from bkctl.metadata.retry import STORE_UNAVAILABLE, RetryPolicy
 from bkctl.metadata.watcher import event_watcher
 from bkctl.quorum.reads import Entry
+from bkctl.runtime.tasks import wait_for
 from bkctl.streams.positions import Positions
 from bkctl.streams.reader_state import Gap, LogRecord, Pause, ReaderState, ReadSegment
 from bkctl.streams.start import ReaderPosition
@@ -225,9 +226,7 @@ class LogReader:
     async def _wait(self, seconds: float) -> None:
         """Wait up to `seconds` for the segments to change, and mark them for reloading in any case."""
         self._require_open()
-        with suppress(TimeoutError):
-            async with asyncio.timeout(seconds):
-                await self._changed.wait()
+        await wait_for(self._changed, seconds)
         self._changed.set()
 
     async def _pause(self, error: BkctlError) -> None:

@@ -14,6 +14,8 @@ from textual import events
 from textual.app import App
 from textual.message_pump import MessagePump
 
+from bkctl.runtime.tasks import wait_for
+
 KEYS_MAX = 4_096  # further keys are dropped
 
 # A key's effect may pass from a widget to a screen and on to a worker that opens a dialog.
@@ -87,6 +89,4 @@ async def _called_back(schedule: Callable[[Callable[[], None]], bool]) -> None:
     """Give a callback to a widget's `schedule` method, and wait until the widget calls it."""
     reached = asyncio.Event()
     if schedule(reached.set):
-        with suppress(TimeoutError):
-            async with asyncio.timeout(_HANDLER_S):
-                await reached.wait()
+        await wait_for(reached, _HANDLER_S)

@@ -27,6 +27,7 @@ from bkctl.metadata.drivers.oxia_connection import OxiaConnection
 from bkctl.metadata.drivers.session import Change, WatchTable
 from bkctl.metadata.drivers.validation import parent_and_name
 from bkctl.runtime.backoff import Backoff
+from bkctl.runtime.tasks import cancel
 
 _KINDS = {
     NotificationType.CREATED: EventKind.CREATED,
@@ -93,8 +94,7 @@ class OxiaWatches:
 
     async def close(self) -> None:
         if self._task is not None:
-            self._task.cancel()
-            await asyncio.gather(self._task, return_exceptions=True)
+            await cancel([self._task])
             self._task = None
         self._is_established, self._failure = False, (MetadataUnreachableError, "the session was closed")
         self._attempted.set()
@@ -157,9 +157,7 @@ class OxiaWatches:
             await asyncio.wait([*tasks, reassigned], return_when=asyncio.FIRST_COMPLETED)
         finally:
             self._is_established = False
-            for task in (*tasks, reassigned):
-                task.cancel()
-            await asyncio.gather(*tasks, reassigned, return_exceptions=True)
+            await cancel([*tasks, reassigned])
         return not unopened
 
     async def _follow_shard(self, shard: Shard, unopened: set[Shard]) -> None:

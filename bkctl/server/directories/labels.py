@@ -23,7 +23,6 @@ import asyncio
 import errno
 import logging
 from collections.abc import Callable, Collection
-from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -33,6 +32,7 @@ from bkctl.formats.directory_label import DirectoryLabel, Positions, PublishedLa
 from bkctl.metadata.api import SessionState
 from bkctl.metadata.generations import Generations
 from bkctl.runtime import running_time
+from bkctl.runtime.tasks import wait_for
 from bkctl.runtime.timestamps import now_ms
 from bkctl.server.directories.directory_set import DirectorySet
 from bkctl.server.directories.probe import paths_of, positions_of
@@ -169,9 +169,7 @@ class LabelWriter:
         """
         covered = idle_intervals = 0
         while True:
-            with suppress(TimeoutError):
-                async with asyncio.timeout(INTERVAL_S):
-                    await self._wanted.wait()
+            await wait_for(self._wanted, INTERVAL_S)
             is_due = self._changed or self._wanted.is_set() or self._behind
             if (writes := count_writes()) != covered or is_due:
                 covered, idle_intervals = writes, 0

@@ -28,6 +28,7 @@ from bkctl.formats.index import entry_key
 from bkctl.formats.journal import JournalRecord, RecordKind
 from bkctl.formats.small_files import LogMark
 from bkctl.runtime.backoff import Backoff
+from bkctl.runtime.tasks import wait_for
 from bkctl.server.rollback.deletions import Deletions
 from bkctl.server.store_guard import StoreGuard
 from bkctl.storage.directory_record import read_copy
@@ -183,9 +184,7 @@ class JournalRetention:
                 remaining = await self.release(deletions)
             except (BkctlError, OSError) as error:
                 log.warning("cannot release the retained journal files, retrying: %s", error)
-            with suppress(TimeoutError):
-                async with asyncio.timeout(backoff.take() if remaining else None):
-                    await self._wake.wait()
+            await wait_for(self._wake, backoff.take() if remaining else None)
             if self._wake.is_set():
                 backoff.reset()
 

@@ -13,10 +13,10 @@ for too long are closed, and much sooner while others are waiting for memory.
 import asyncio
 from collections import deque
 from collections.abc import Callable
-from contextlib import suppress
 from typing import Protocol
 
 from bkctl.runtime import running_time
+from bkctl.runtime.tasks import wait_for
 
 MIB = 1 << 20
 
@@ -159,9 +159,7 @@ class MemoryLimiter:
                 await asyncio.sleep(max(_CHECK_SHORT_S, _CHECK_SHARE * took_s))
             else:
                 self._wanted.clear()
-                with suppress(TimeoutError):
-                    async with asyncio.timeout(_CHECK_S):
-                        await self._wanted.wait()
+                await wait_for(self._wanted, _CHECK_S)
             settle()
             began_s = now_s()
             await self._check_stalls()

@@ -30,6 +30,7 @@ from bkctl.localcluster.cluster import (
 from bkctl.localcluster.state import ClusterState, write_state
 from bkctl.operations import BookKeeperAdmin
 from bkctl.runtime import running_time
+from bkctl.runtime.tasks import cancel
 from bkctl.runtime.text import format_bytes
 from bkctl.types import BookieId, DigestType, EntryId, LedgerId
 
@@ -188,8 +189,7 @@ class Scenario:
                 if not await _run_step(title, act(), on_act):
                     return
         finally:
-            writing.cancel()
-            await asyncio.gather(writing, return_exceptions=True)
+            await cancel([writing])
 
     @property
     def _ledger_id(self) -> LedgerId:
