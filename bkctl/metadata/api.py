@@ -25,7 +25,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, NamedTuple
 
-from bkctl.errors import BadVersionError, NoNodeError
+from bkctl.errors import BadVersionError, NodeExistsError, NoNodeError
 
 if TYPE_CHECKING:
     from bkctl.metadata.outage import Outage
@@ -240,10 +240,7 @@ class MetadataTree(abc.ABC):
         for _ in range(depth):
             parents, paths = paths, []
             for parent in parents:
-                with suppress(NoNodeError):
-                    paths += [
-                        f"{parent.removesuffix('/')}/{name}" for name in (await self.children(parent))[0]
-                    ]
+                paths += [f"{parent.removesuffix('/')}/{name}" for name in await self.child_names(parent)]
         return paths
 
     @abc.abstractmethod
@@ -278,6 +275,40 @@ class MetadataTree(abc.ABC):
     @abc.abstractmethod
     async def sync(self, path: str) -> None:
         """Ensure that later reads in this session see everything that was committed before the call."""
+
+    async def get_if_exists(self, path: str) -> Node | None:
+        """Read a node, or return None if it is missing."""
+        try:
+            return await self.get(path)
+        except NoNodeError:
+            return None
+
+    async def child_names(self, path: str) -> list[str]:
+        """Return the names of a node's children, in no particular order. A missing node has none."""
+        try:
+            return (await self.children(path))[0]
+        except NoNodeError:
+            return []
+
+    async def create_if_missing(self, path: str, data: bytes = b"", *, ephemeral: bool = False) -> bool:
+        """Create a node with its parents, and return whether it was missing."""
+        try:
+            await self.create(path, data, ephemeral=ephemeral, parents=True)
+        except NodeExistsError:
+            return False
+        return True
+
+    async def set_or_create(self, path: str, data: bytes) -> None:
+        """Overwrite a node, or create it with its parents. A concurrent creation raises NodeExistsError."""
+        try:
+            await self.set(path, data, ANY_VERSION)
+        except NoNodeError:
+            await self.create(path, data, parents=True)
+
+    async def delete_if_exists(self, path: str) -> None:
+        """Delete a node at any version, unless it is missing. Raises NotEmptyError."""
+        with suppress(NoNodeError):
+            await self.delete(path, ANY_VERSION)
 
 
 def check_version(path: str, found: int, expected: int) -> None:

@@ -2,8 +2,8 @@
 
 from contextlib import suppress
 
-from bkctl.errors import MetadataAccessError, MetadataMigrationError, NodeExistsError, NoNodeError
-from bkctl.metadata.api import ANY_VERSION, MetadataTree
+from bkctl.errors import MetadataAccessError, MetadataMigrationError, NodeExistsError
+from bkctl.metadata.api import MetadataTree
 from bkctl.runtime.timestamps import now_ms
 
 
@@ -19,8 +19,7 @@ async def store_time_ms(tree: MetadataTree, parent: str) -> int:
             with suppress(NodeExistsError):  # the time of another attempt's node may be long past
                 await tree.create(path, ephemeral=True)
                 stat = await tree.exists(path)
-            with suppress(NoNodeError):
-                await tree.delete(path, ANY_VERSION)
+            await tree.delete_if_exists(path)
     except (MetadataAccessError, MetadataMigrationError):
         return now_ms()
     return stat.ctime_ms

@@ -42,9 +42,8 @@ class InitResult:
 
 async def read_layout(tree: MetadataTree, root: str) -> Layout | None:
     """Return the cluster's layout, or None if it has no LAYOUT node. Raises CorruptDataError."""
-    try:
-        node = await tree.get(f"{root}/LAYOUT")
-    except NoNodeError:
+    node = await tree.get_if_exists(f"{root}/LAYOUT")
+    if node is None:
         return None
     try:
         return layout_format.decode(node.data)
@@ -74,7 +73,7 @@ async def init_cluster(tree: MetadataTree, root: str, layout: Layout) -> InitRes
     instance_id = str(uuid.uuid4())
     parent = root.rpartition("/")[0]
     if parent:
-        await create_if_missing(tree, parent)
+        await tree.create_if_missing(parent)
     nodes = {
         root: b"",
         f"{root}/available": b"",
@@ -89,7 +88,7 @@ async def init_cluster(tree: MetadataTree, root: str, layout: Layout) -> InitRes
     found = await read_layout(tree, root)
     if found is not None:
         require_same_manager(found, layout, root)
-    created = [await create_if_missing(tree, path, data) for path, data in nodes.items()]
+    created = [await tree.create_if_missing(path, data) for path, data in nodes.items()]
     return InitResult(await read_instance_id(tree, root) or instance_id, created=any(created))
 
 
@@ -149,9 +148,9 @@ async def format_cluster(tree: MetadataTree, root: str, layout: Layout) -> str:
             await _delete_subtree(tree, f"{root}/{name}")
     for name in ("underreplication/ledgers", "underreplication/locks", "underreplication/bkctl/versions"):
         await _delete_subtree(tree, f"{root}/{name}")
-    await create_if_missing(tree, f"{root}/available/readonly")
+    await tree.create_if_missing(f"{root}/available/readonly")
     # Never delete LAYOUT, so that a run that resumes after an interruption does not have to guess it.
-    if not await create_if_missing(tree, f"{root}/LAYOUT", layout_format.encode(layout)):
+    if not await tree.create_if_missing(f"{root}/LAYOUT", layout_format.encode(layout)):
         await tree.set(f"{root}/LAYOUT", layout_format.encode(layout), ANY_VERSION)
     await tree.create(f"{root}/INSTANCEID", instance_id.encode())
     return instance_id
@@ -207,15 +206,6 @@ async def require_no_live_bookies(tree: MetadataTree, root: str) -> None:
         raise RefusedError(f"{bookies_are} registered at {root} ({live[0]} …): stop them first")
 
 
-async def create_if_missing(tree: MetadataTree, path: str, data: bytes = b"") -> bool:
-    """Create a node with its parents, and return whether it was missing."""
-    try:
-        await tree.create(path, data, parents=True)
-    except NodeExistsError:
-        return False
-    return True
-
-
 async def _delete_subtree(tree: MetadataTree, path: str) -> None:
     """Delete a node and its descendants, and ignore nodes that no longer exist."""
     if tree.is_flat:  # some descendants may lack a parent
@@ -239,9 +229,7 @@ async def _delete_subtree(tree: MetadataTree, path: str) -> None:
 async def _try_delete(tree: MetadataTree, path: str) -> bool:
     """Delete a node if it exists. Return False if it has children."""
     try:
-        await tree.delete(path, ANY_VERSION)
-    except NoNodeError:
-        pass
+        await tree.delete_if_exists(path)
     except NotEmptyError:
         return False
     return True

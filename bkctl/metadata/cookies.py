@@ -5,7 +5,7 @@ Source: upstream ZKRegistrationManager, AdminCommand.
 
 from typing import TYPE_CHECKING
 
-from bkctl.errors import CorruptDataError, NoNodeError
+from bkctl.errors import CorruptDataError
 from bkctl.metadata.api import ANY_VERSION, MetadataTree
 from bkctl.metadata.bookie_nodes import list_bookies
 from bkctl.types import BookieId, Versioned
@@ -39,9 +39,8 @@ class CookieManager:
 
     async def read_bytes(self, bookie_id: BookieId) -> Versioned[bytes] | None:
         """Return the stored bytes of a cookie without decoding them, or None if there is no cookie."""
-        try:
-            node = await self._tree.get(self._path(bookie_id))
-        except NoNodeError:
+        node = await self._tree.get_if_exists(self._path(bookie_id))
+        if node is None:
             return None
         return Versioned(node.data, node.stat.version)
 

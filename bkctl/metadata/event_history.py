@@ -89,18 +89,14 @@ class EventHistory:
             await self._tree.set(path, fmt.encode(node), stored.stat.version)
 
     async def _nodes(self) -> list[HistoryNode]:
-        try:
-            names, _ = await self._tree.children(self.path)
-        except NoNodeError:
-            return []
+        names = await self._tree.child_names(self.path)
         return await asyncio.gather(*map(self._node, sorted(fmt.NODE_NAMES.intersection(names))))
 
     async def _node(self, name: str) -> HistoryNode:
         path = f"{self.path}/{name}"
         if name not in self._cache or self._cache[name][0] != await self._tree.exists(path):
-            try:
-                stored = await self._tree.get(path)
-            except NoNodeError:
+            stored = await self._tree.get_if_exists(path)
+            if stored is None:
                 return HistoryNode()
             self._cache[name] = stored.stat, _decoded(name, stored)
         return self._cache[name][1]

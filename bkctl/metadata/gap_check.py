@@ -8,12 +8,11 @@ all ledgers are checked again after a restore.
 """
 
 import asyncio
-from contextlib import suppress
 
-from bkctl.errors import NodeExistsError, NoNodeError
+from bkctl.errors import NoNodeError
 from bkctl.formats import gap_check as fmt
 from bkctl.formats.gap_check import GapCheckProgress
-from bkctl.metadata.api import ANY_VERSION, MetadataTree
+from bkctl.metadata.api import MetadataTree
 from bkctl.metadata.generations import timeline_path
 from bkctl.metadata.watcher import event_watcher
 
@@ -30,8 +29,7 @@ class GapCheckNodes:
         """Wait until this session runs the check, and return an event that is set when that is in doubt."""
         while True:
             changed = asyncio.Event()
-            with suppress(NodeExistsError):
-                await self._tree.create(self._owner_path, ephemeral=True, parents=True)
+            await self._tree.create_if_missing(self._owner_path, ephemeral=True)
             if (found := await self._tree.exists(self._owner_path, event_watcher(changed))) is not None:
                 if found.owner == self._tree.session_id:
                     return changed
@@ -46,8 +44,4 @@ class GapCheckNodes:
 
     async def write(self, progress: GapCheckProgress) -> None:
         """Store the progress. A former owner may overwrite it, which only repeats some checks."""
-        data = fmt.encode(progress)
-        try:
-            await self._tree.set(self.path, data, ANY_VERSION)
-        except NoNodeError:
-            await self._tree.create(self.path, data, parents=True)
+        await self._tree.set_or_create(self.path, fmt.encode(progress))

@@ -17,11 +17,10 @@ They are stored below `ROOT/underreplication/bkctl`, because Apache BookKeeper i
 
 import time
 from collections.abc import Callable
-from contextlib import suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from bkctl.errors import CorruptDataError, NodeExistsError, NoNodeError
+from bkctl.errors import CorruptDataError, NoNodeError
 from bkctl.formats.directory_label import PublishedLabels, decode_published, encode_published
 from bkctl.formats.ledger_id import HOB_PREFIX, SEQUENCE_END, high_order_bits, hob_name
 from bkctl.formats.ledger_path import ManagerType
@@ -95,7 +94,7 @@ class Generations:
     async def generation(self, bookie_id: BookieId) -> int:
         """Return the bookie's generation in the store, or 0 if it has none."""
         path = f"{self._timeline}/generations/{bookie_id}"
-        return max((_parse(name.encode(), path) for name in await self._children(path)), default=0)
+        return max((_parse(name.encode(), path) for name in await self._tree.child_names(path)), default=0)
 
     async def read(self, bookie_id: BookieId) -> StoredGeneration:
         """Return the bookie's generation, and in a sharded store also what each shard shows of it."""
@@ -137,7 +136,7 @@ class Generations:
 
     async def _replace_in_steps(self, path: str, old: int, new: int, data: bytes) -> None:
         """Create the new node first, so that an interruption never makes the store look older."""
-        names = await self._children(path)
+        names = await self._tree.child_names(path)
         if old and str(old) not in names:
             raise NoNodeError(f"no metadata node {path}/{old}")
         await self._tree.create(f"{path}/{new}", data, parents=True)
@@ -255,15 +254,14 @@ class Generations:
 
     async def refusing_bookies(self) -> list[BookieId]:
         """Return the bookies that do not start because the store is older than their data."""
-        return sorted(map(BookieId, await self._children(f"{self._timeline}/refused")))
+        return sorted(map(BookieId, await self._tree.child_names(f"{self._timeline}/refused")))
 
     async def refuse(self, bookie_id: BookieId, next_ledger_id: int) -> None:
         """Record that the bookie found the store older, and that ids below `next_ledger_id` may be in use."""
         await _put(self._tree, f"{self._timeline}/refused/{bookie_id}", next_ledger_id)
 
     async def clear_refusal(self, bookie_id: BookieId) -> None:
-        with suppress(NoNodeError):
-            await self._tree.delete(f"{self._timeline}/refused/{bookie_id}", ANY_VERSION)
+        await self._tree.delete_if_exists(f"{self._timeline}/refused/{bookie_id}")
 
     async def accept_older_store(self) -> None:
         """Move the id counter past the ids that the refusing bookies know, and let these bookies start."""
@@ -278,7 +276,7 @@ class Generations:
 
     async def next_ledger_id(self) -> int:
         """Return the id that the store would generate next."""
-        names = await self._children(self._long_ids)
+        names = await self._tree.child_names(self._long_ids)
         high = max((high_order_bits(name) for name in names if name.startswith(HOB_PREFIX)), default=0)
         stat = await self._tree.exists(self._counter_path(high))
         low = 0 if stat is None else stat.next_sequence
@@ -287,14 +285,13 @@ class Generations:
     async def skip_lost_ids(self, end: int) -> None:
         """Skip the ids below `end` after a rollback, and record them for the bookies that check later."""
         if (first := await self.next_ledger_id()) < end:
-            with suppress(NodeExistsError):
-                await self._tree.create(f"{self._timeline}/lost-ids/{first}-{end}", parents=True)
+            await self._tree.create_if_missing(f"{self._timeline}/lost-ids/{first}-{end}")
             await self.skip_ledger_ids(end)
 
     async def lost_ids(self) -> list[range]:
         """Return the ranges that `skip_lost_ids` has skipped."""
         path = f"{self._timeline}/lost-ids"
-        bounds = (name.encode().partition(b"-") for name in await self._children(path))
+        bounds = (name.encode().partition(b"-") for name in await self._tree.child_names(path))
         return [range(_parse(first, path), _parse(end, path)) for first, _, end in bounds]
 
     async def skip_ledger_ids(self, end: int, progress: Callable[[float, str], None] | None = None) -> None:
@@ -332,12 +329,6 @@ class Generations:
     def _incarnation_path(self, bookie_id: BookieId) -> str:
         return f"{self._root}/underreplication/bkctl/incarnations/{bookie_id}"
 
-    async def _children(self, path: str) -> list[str]:
-        try:
-            return (await self._tree.children(path))[0]
-        except NoNodeError:
-            return []
-
 
 async def _number(tree: MetadataTree, path: str) -> int | None:
     try:
@@ -355,7 +346,5 @@ def _parse(digits: bytes, path: str) -> int:
 
 
 async def _put(tree: MetadataTree, path: str, number: int) -> None:
-    try:
-        await tree.create(path, b"%d" % number, parents=True)
-    except NodeExistsError:
+    if not await tree.create_if_missing(path, b"%d" % number):
         await tree.set(path, b"%d" % number, ANY_VERSION)

@@ -14,7 +14,7 @@ from contextlib import suppress
 from functools import partial
 from typing import NamedTuple, TypeVar
 
-from bkctl.errors import NodeExistsError, NoNodeError
+from bkctl.errors import NoNodeError
 from bkctl.metadata.api import ANY_VERSION, MetadataTree
 from bkctl.metadata.retry import RetryPolicy
 from bkctl.runtime.tasks import for_each
@@ -55,9 +55,7 @@ class ImportProgress:
             await self._delete_records()
 
     async def _try_lock(self) -> bool:
-        try:
-            await self._tree.create(self._lock_path, self._holder, ephemeral=True, parents=True)
-        except NodeExistsError:
+        if not await self._tree.create_if_missing(self._lock_path, self._holder, ephemeral=True):
             return await self._read(self._lock_path) == self._holder
         return True
 
@@ -80,14 +78,7 @@ class ImportProgress:
     async def record(self, marker: bytes, ledger_id: LedgerId | None) -> None:
         """Record a ledger, first without an id before its creation, and then with its id."""
         path, data = f"{self._path}/{marker.decode()}", b"" if ledger_id is None else b"%d" % ledger_id
-
-        async def attempt() -> None:
-            try:
-                await self._tree.set(path, data, ANY_VERSION)
-            except NoNodeError:
-                await self._tree.create(path, data, parents=True)
-
-        await self._retry(attempt)
+        await self._retry(partial(self._tree.set_or_create, path, data))
 
     async def forget(self, marker: bytes) -> None:
         await self._delete(f"{self._path}/{marker.decode()}")

@@ -366,9 +366,7 @@ class LedgerManager:
         parent = path.rpartition("/")[0]
         while parent != self._root:
             try:
-                await self._tree.delete(parent, ANY_VERSION)
-            except NoNodeError:
-                pass
+                await self._tree.delete_if_exists(parent)
             except MetadataStoreError:  # usually because it is not empty
                 return
             parent = parent.rpartition("/")[0]

@@ -77,7 +77,7 @@ class MaintenanceManager:
 
     async def state(self) -> MaintenanceState:
         """Return the stored state. Raises CorruptDataError."""
-        return self._decoded(await self._node(self._path))
+        return self._decoded(await self._tree.get_if_exists(self._path))
 
     async def state_or_empty(self) -> MaintenanceState:
         """Return the stored state, or an empty one if it is corrupt, which must not stop re-replication."""
@@ -102,7 +102,7 @@ class MaintenanceManager:
     async def snapshot(self) -> tuple[dict[BookieId, Reservation], int]:
         """Return the active reservations, and the epoch for `update`. Raises CorruptDataError."""
         await self._tree.sync(self._timeline)
-        state = self._decoded(node := await self._node(self._path))
+        state = self._decoded(node := await self._tree.get_if_exists(self._path))
         return await self._active(state), _epoch(state, node)
 
     async def _active(self, state: MaintenanceState) -> dict[BookieId, Reservation]:
@@ -136,7 +136,10 @@ class MaintenanceManager:
         """
         while True:
             await self._tree.sync(self._timeline)
-            node, delay = await self._node(self._path), await self._node(self._delay_path)
+            node, delay = (
+                await self._tree.get_if_exists(self._path),
+                await self._tree.get_if_exists(self._delay_path),
+            )
             old, now_ms = self._decoded(node), await self._read_clock()
             reservations = tuple(sorted(change(old.active(now_ms), now_ms)))
             raised, ops = self._adjust_delay(old, reservations, delay, now_ms)
@@ -164,7 +167,9 @@ class MaintenanceManager:
 
     async def _raise_delay(self, before: Node | None, raised: RaisedDelay) -> None:
         """Write the delay that has just been recorded, unless its value has changed since it was `before`."""
-        while (node := await self._node(self._delay_path)) and before and node.data == before.data:
+        while (
+            (node := await self._tree.get_if_exists(self._delay_path)) and before and node.data == before.data
+        ):
             with suppress(BadVersionError):  # an audit was requested
                 await self._tree.set(
                     self._delay_path, encode_recovery_delay(raised.raised_s), node.stat.version
@@ -198,7 +203,7 @@ class MaintenanceManager:
 
     async def remove_checked(self, checked: Collection[Absence]) -> None:
         """Remove ended maintenances whose ledgers have been checked. Raises CorruptDataError."""
-        while (node := await self._node(self._path)) is not None:
+        while (node := await self._tree.get_if_exists(self._path)) is not None:
             old = self._decoded(node)
             new = old._replace(unchecked=tuple(each for each in old.unchecked if each not in checked))
             with suppress(BadVersionError, NoNodeError):
@@ -208,7 +213,7 @@ class MaintenanceManager:
 
     async def discard_corrupt(self) -> bool:
         """Replace a corrupt node with an empty state, and return whether it was corrupt."""
-        node = await self._node(self._path)
+        node = await self._tree.get_if_exists(self._path)
         try:
             self._decoded(node)
         except CorruptDataError:
@@ -220,7 +225,7 @@ class MaintenanceManager:
     async def configured_delay(self) -> bytes | None:
         """Return the data that the delay's node would have without maintenance, or None if it is missing."""
         state = await self.state_or_empty()
-        while (node := await self._node(self._delay_path)) is not None:
+        while (node := await self._tree.get_if_exists(self._delay_path)) is not None:
             before, state = state, await self.state_or_empty()
             if before != state:
                 continue
@@ -241,16 +246,12 @@ class MaintenanceManager:
 
     async def register_keeper(self) -> None:
         """Announce that this session's autorecovery process honours and expires reservations."""
-        with suppress(NodeExistsError):
-            path = f"{self._timeline}/keepers/{self._tree.session_id}"
-            await self._tree.create(path, ephemeral=True, parents=True)
+        path = f"{self._timeline}/keepers/{self._tree.session_id}"
+        await self._tree.create_if_missing(path, ephemeral=True)
 
     async def keepers(self) -> set[int]:
         """Return the sessions that have called `register_keeper`."""
-        try:
-            names, _ = await self._tree.children(f"{self._timeline}/keepers")
-        except NoNodeError:
-            return set()
+        names = await self._tree.child_names(f"{self._timeline}/keepers")
         return {int(name) for name in names if name.isdecimal() and len(name) <= 20}
 
     def _decoded(self, node: Node | None) -> MaintenanceState:
@@ -261,12 +262,6 @@ class MaintenanceManager:
                 f"cannot determine which bookies are in maintenance, because {self._path} is corrupt:"
                 f" {error}; 'bkctl bookie maintenance stop --all' resets it"
             ) from None
-
-    async def _node(self, path: str) -> Node | None:
-        try:
-            return await self._tree.get(path)
-        except NoNodeError:
-            return None
 
 
 def _epoch(state: MaintenanceState, node: Node | None) -> int:

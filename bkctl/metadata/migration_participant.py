@@ -8,11 +8,10 @@ Source: Pulsar's DualMetadataStore.
 """
 
 import logging
-from contextlib import suppress
 
 from bkctl.errors import MetadataAccessError, MetadataStoreError, NoNodeError
 from bkctl.formats.pulsar_migration import Holder, Migration, encode_holder
-from bkctl.metadata.api import ANY_VERSION, MetadataTree, Node, SessionState, WatchEvent
+from bkctl.metadata.api import MetadataTree, Node, SessionState, WatchEvent
 from bkctl.metadata.migration_guard import MigrationGuard
 from bkctl.metadata.migration_target import MigrationTarget
 from bkctl.runtime.batches import batched
@@ -101,8 +100,7 @@ class Participant:
         if await self._guard.migration() != migration:
             return  # the change has woken `run`
         if not self._is_denied and (own := await self._own_node()) is not None:
-            with suppress(NoNodeError):
-                await self._source.delete(own, ANY_VERSION)
+            await self._source.delete_if_exists(own)
         if not self._is_prepared:
             log.warning("%s is ready to follow Pulsar's migration to %s", self._name, migration.target)
         self._is_prepared, self._failure = True, ""

@@ -27,7 +27,6 @@ from bkctl.errors import (
     CorruptDataError,
     MetadataMigrationError,
     NodeExistsError,
-    NoNodeError,
     UnsupportedByStoreError,
 )
 from bkctl.formats import service_uri
@@ -35,8 +34,8 @@ from bkctl.formats.ledger_id import hob_name
 from bkctl.formats.ledger_path import ManagerType
 from bkctl.formats.pulsar_migration import Migration
 from bkctl.formats.service_uri import DEFAULT_ROOT, ServiceUri
-from bkctl.metadata.api import ANY_VERSION, MetadataTree, SessionState, SetOp
-from bkctl.metadata.cluster import create_if_missing, read_instance_id
+from bkctl.metadata.api import MetadataTree, SessionState, SetOp
+from bkctl.metadata.cluster import read_instance_id
 from bkctl.metadata.generations import Generations, timeline_path
 
 UNFINISHED_PATH = f"{timeline_path(DEFAULT_ROOT)}/migration/unfinished"
@@ -69,7 +68,7 @@ async def next_ledger_id(tree: MetadataTree, root: str = DEFAULT_ROOT) -> int:
 async def start_id_range(tree: MetadataTree, used_id: int) -> int:
     """Make the store generate ids from the range after that of `used_id`, and return the range's first id."""
     high = (used_id >> 32) + 1
-    await create_if_missing(tree, f"{DEFAULT_ROOT}/idgen-long/{hob_name(high)}")
+    await tree.create_if_missing(f"{DEFAULT_ROOT}/idgen-long/{hob_name(high)}")
     return high << 32
 
 
@@ -93,9 +92,8 @@ async def finish_copy(tree: MetadataTree, old_next_id: int) -> None:
     if await next_ledger_id(tree) < old_next_id:
         first = await repair_counter(tree, old_next_id)
         log.warning("Pulsar's migration has lost the ledger id counter; ids now continue above %d", first)
-    await create_if_missing(tree, OLD_COUNTER_PATH, b"%d" % old_next_id)
-    with suppress(NoNodeError):
-        await tree.delete(UNFINISHED_PATH, ANY_VERSION)
+    await tree.create_if_missing(OLD_COUNTER_PATH, b"%d" % old_next_id)
+    await tree.delete_if_exists(UNFINISHED_PATH)
 
 
 class MigrationTarget:
@@ -122,7 +120,7 @@ class MigrationTarget:
             old, tree = await _read_old(source), await self._connect(migration)
             if (found := await _instance_id(tree)) not in (None, old.instance_id):
                 raise MetadataMigrationError(f"{migration.target} holds another cluster, {found}")
-            await create_if_missing(tree, UNFINISHED_PATH)
+            await tree.create_if_missing(UNFINISHED_PATH)
             # Oxia before 0.16 ignores the versions that Pulsar copies, so a stale writer could match one.
             await tree.multi([SetOp(UNFINISHED_PATH, b"", new_version=_PROBED_VERSION)])
             await start_id_range(tree, old.next_ledger_id)

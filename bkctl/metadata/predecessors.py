@@ -4,18 +4,15 @@ A bookie's cookie still has the instance id of such a cluster. The record distin
 no ledger needs, from those of a cluster that exists elsewhere.
 """
 
-from contextlib import suppress
 from urllib.parse import quote
 
-from bkctl.errors import NodeExistsError
 from bkctl.metadata.api import MetadataTree
 from bkctl.metadata.generations import timeline_path
 
 
 async def record_predecessor(tree: MetadataTree, root: str, instance_id: str) -> None:
     """Record that the cluster at `root` replaces the deleted one with this instance id."""
-    with suppress(NodeExistsError):
-        await tree.create(_path(root, instance_id), b"", parents=True)
+    await tree.create_if_missing(_path(root, instance_id))
 
 
 async def is_predecessor(tree: MetadataTree, root: str, instance_id: str) -> bool:

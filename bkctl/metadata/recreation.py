@@ -13,7 +13,6 @@ record or a backup twice does not repeat a version:
 """
 
 from collections.abc import Iterable, Iterator, Sequence
-from contextlib import suppress
 from itertools import chain
 from typing import NamedTuple
 from urllib.parse import quote
@@ -189,8 +188,7 @@ async def _write_in_steps(
 
 
 async def create_parent(tree: MetadataTree, path: str) -> None:
-    with suppress(NodeExistsError):
-        await tree.create(path.rpartition("/")[0], parents=True)
+    await tree.create_if_missing(path.rpartition("/")[0])
 
 
 def version_bumps(path: str, data: bytes, start: int, end: int) -> Iterator[list[Op]]:

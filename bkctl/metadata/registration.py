@@ -280,7 +280,7 @@ class RegistrationManager:
                     stat = await self._tree.exists(path)
                     # Otherwise another session owns it.
                     if stat is not None and stat.owner == self._tree.session_id:
-                        await self._delete(path)
+                        await self._tree.delete_if_exists(path)
 
     async def close(self) -> None:
         """Stop maintaining the registration. Its node is deleted when the session ends."""
@@ -393,7 +393,7 @@ class RegistrationManager:
             if stat is None:
                 return created
             if stat.owner in (0, self._tree.session_id):
-                await self._delete(other)
+                await self._tree.delete_if_exists(other)
                 return created
             await self._wait_for_other(registration, stat.owner, gone, deadline_s)
 
@@ -487,9 +487,3 @@ class RegistrationManager:
                 pass
             except NoNodeError:
                 raise no_cluster(self._root) from None
-
-    async def _delete(self, path: str) -> None:
-        try:
-            await self._tree.delete(path, ANY_VERSION)
-        except NoNodeError:
-            pass

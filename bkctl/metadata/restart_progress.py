@@ -34,7 +34,7 @@ class RestartProgress:
     async def read(self) -> RestartRecord | None:
         """Return the unfinished restart, or None. Raises CorruptDataError."""
         await self._tree.sync(self._path.rpartition("/")[0])
-        self._seen = await self._node(self._path)
+        self._seen = await self._tree.get_if_exists(self._path)
         try:
             return None if self._seen is None else decode_restart(self._seen.data)
         except CorruptDataError as error:
@@ -42,7 +42,7 @@ class RestartProgress:
 
     async def holder(self) -> str | None:
         """Return the name of the process that holds the lock, or None."""
-        node = await self._node(self._lock_path)
+        node = await self._tree.get_if_exists(self._lock_path)
         return None if node is None else node.data[:_HOLDER_BYTES_MAX].decode(errors="replace")
 
     async def lock(self) -> None:
@@ -81,14 +81,17 @@ class RestartProgress:
     async def require_current(self) -> None:
         """Take the lock. Raises ConflictError if another process has continued the rolling restart."""
         await self.lock()
-        found = await self._node(self._path)
+        found = await self._tree.get_if_exists(self._path)
         if found != self._seen and (None if found is None else found.data) != self._sent:
             raise _taken_over()
 
     async def write(self, record: RestartRecord | None) -> None:
         """Replace the record that was last read or written; None deletes it. Raises ConflictError."""
         await self.lock()
-        found, data = await self._node(self._path), None if record is None else encode_restart(record)
+        found, data = (
+            await self._tree.get_if_exists(self._path),
+            None if record is None else encode_restart(record),
+        )
         stored = None if found is None else found.data
         if found != self._seen and stored != data and (stored is None or stored != self._sent):
             raise _taken_over()
@@ -102,13 +105,7 @@ class RestartProgress:
                 await self._tree.set(self._path, data, found.stat.version)
         except (BadVersionError, NodeExistsError, NoNodeError):
             raise _taken_over() from None
-        self._seen = await self._node(self._path)
-
-    async def _node(self, path: str) -> Node | None:
-        try:
-            return await self._tree.get(path)
-        except NoNodeError:
-            return None
+        self._seen = await self._tree.get_if_exists(self._path)
 
 
 def _taken_over() -> ConflictError:

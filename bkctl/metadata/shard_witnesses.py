@@ -1,10 +1,9 @@
 """Reads and writes the witnesses of one bookie's generation; `formats.shard_witnesses` explains them."""
 
 from collections.abc import Awaitable, Iterable, Mapping, Sequence
-from contextlib import suppress
 from dataclasses import dataclass
 
-from bkctl.errors import CorruptDataError, NodeExistsError, NoNodeError
+from bkctl.errors import CorruptDataError, NodeExistsError
 from bkctl.formats import shard_witnesses as fmt
 from bkctl.formats.oxia import key_hash
 from bkctl.formats.shard_witnesses import Witness, WitnessLayout
@@ -64,8 +63,7 @@ class ShardWitnesses:
         is_intact = layout == before.layout and before.oldest == witness.replaces
         names = layout.edges if is_intact else (*layout.edges, *layout.inner)
         if not is_intact:
-            with suppress(NodeExistsError):
-                await self._tree.create(self._parent, parents=True)
+            await self._tree.create_if_missing(self._parent)
         # The new witnesses come first, because only the old ones can reveal a rollback in between.
         await _all(self._put(name, data) for name in names if name not in before.versions)
         await _all(self._tree.set(self._path(name), data, v) for name, v in before.versions.items())
@@ -99,8 +97,7 @@ class ShardWitnesses:
             await self._tree.set(self._path(name), data, ANY_VERSION)
 
     async def _delete(self, name: str) -> None:
-        with suppress(NoNodeError):
-            await self._tree.delete(f"{self._parent}/{name}", ANY_VERSION)
+        await self._tree.delete_if_exists(f"{self._parent}/{name}")
 
     def _decode(self, name: int, node: Node) -> Witness:
         try:

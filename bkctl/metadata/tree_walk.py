@@ -31,10 +31,10 @@ async def walk_nodes(tree: MetadataTree, root: str, manager: ManagerType) -> Asy
     await tree.sync(root)
     instance_id = await read_instance_id(tree, root)
     for path in rack_map.paths(root):
-        if (node := await _node(tree, path)) is not None:
+        if (node := await tree.get_if_exists(path)) is not None:
             yield _stored(root, manager, path, node)
             break  # a mapping at the next path is not this cluster's
-    if (node := await _node(tree, root)) is None:
+    if (node := await tree.get_if_exists(root)) is None:
         raise no_cluster(root)
     yield _stored(root, manager, root, node)
     outline = await read_outline(tree, root) if tree.is_flat else None
@@ -68,13 +68,6 @@ async def _below(
             if has_children:
                 async for found in _below(tree, root, manager, path, outline):
                     yield found
-
-
-async def _node(tree: MetadataTree, path: str) -> Node | None:
-    try:
-        return await tree.get(path)
-    except NoNodeError:
-        return None
 
 
 def _stored(root: str, manager: ManagerType, path: str, node: Node) -> StoredNode:

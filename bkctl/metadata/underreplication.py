@@ -17,7 +17,7 @@ from bkctl.errors import BadVersionError, CorruptDataError, NodeExistsError, NoN
 from bkctl.formats import underreplication as fmt
 from bkctl.formats.bounded_json import parse_json
 from bkctl.formats.underreplication import Check, UnderreplicatedLedger
-from bkctl.metadata.api import ANY_VERSION, CreateOp, DeleteOp, MetadataTree, Node, Stat, Watcher
+from bkctl.metadata.api import ANY_VERSION, CreateOp, DeleteOp, MetadataTree, Stat, Watcher
 from bkctl.metadata.watcher import WatchTasks, event_watcher
 from bkctl.runtime.batches import batched
 from bkctl.runtime.tasks import map_concurrently
@@ -77,7 +77,7 @@ class Underreplication:
         Raises CorruptDataError for another layout.
         """
         for name, data in (("LAYOUT", fmt.LAYOUT), ("ledgers", b""), ("locks", b"")):
-            await self._create_if_missing(f"{self._base}/{name}", data)
+            await self._tree.create_if_missing(f"{self._base}/{name}", data)
         fmt.check_layout((await self._tree.get(f"{self._base}/LAYOUT")).data)
 
     async def close(self) -> None:
@@ -133,7 +133,7 @@ class Underreplication:
         """Return whether any marker may exist. Empty parents of old markers can cause a false positive."""
         if self._tree.is_flat:
             return bool(await self._marked_in_flat_store())
-        return bool(await self._children(f"{self._base}/ledgers"))
+        return bool(await self._tree.child_names(f"{self._base}/ledgers"))
 
     async def count_marked(self, lists_max: int) -> tuple[int, bool]:
         """Estimate the number of markers, and return whether the count is complete.
@@ -145,11 +145,15 @@ class Underreplication:
             return len(await self._marked_in_flat_store()), True
         parents, left = [f"{self._base}/ledgers"], lists_max
         for _ in range(_DEPTH - 1):
-            found = [f"{parent}/{name}" for parent in parents[:left] for name in await self._children(parent)]
+            found = [
+                f"{parent}/{name}"
+                for parent in parents[:left]
+                for name in await self._tree.child_names(parent)
+            ]
             if len(parents) > left:
                 return len(found), False
             parents, left = found, left - len(parents)
-        counts = [len(await self._children(parent)) for parent in parents[:left]]
+        counts = [len(await self._tree.child_names(parent)) for parent in parents[:left]]
         return sum(counts), len(parents) <= left
 
     async def read_marker(self, ledger_id: LedgerId) -> UnderreplicatedLedger | None:
@@ -159,7 +163,7 @@ class Underreplication:
 
     async def read_versioned_marker(self, ledger_id: LedgerId) -> Versioned[UnderreplicatedLedger] | None:
         """Read a ledger's marker together with the version that `unmark` requires; see `read_marker`."""
-        node = await self._node(fmt.ledger_path(self._root, ledger_id))
+        node = await self._tree.get_if_exists(fmt.ledger_path(self._root, ledger_id))
         return None if node is None else Versioned(fmt.decode_ledger(node.data), node.stat.version)
 
     async def add_missing(self, ledger_id: LedgerId, bookie_ids: Collection[BookieId], now_ms: int) -> bool:
@@ -211,11 +215,11 @@ class Underreplication:
         return True
 
     async def _marked_below(self, path: str, depth: int) -> AsyncIterator[list[LedgerId]]:
-        names = sorted(await self._children(path))
+        names = sorted(await self._tree.child_names(path))
         if depth == _DEPTH - 1:  # each of these nodes holds one marker
             for batch in batched(names, _READS_AT_ONCE):
                 parents = [f"{path}/{name}" for name in batch]
-                found = await asyncio.gather(*map(self._children, parents))
+                found = await asyncio.gather(*map(self._tree.child_names, parents))
                 if ledger_ids := _ledger_ids([name for each in found for name in each]):
                     yield ledger_ids
             return
@@ -227,13 +231,13 @@ class Underreplication:
 
     async def locked(self) -> set[LedgerId]:
         """Return the ledgers whose replication lock is held."""
-        return set(_ledger_ids(await self._children(f"{self._base}/locks")))
+        return set(_ledger_ids(await self._tree.child_names(f"{self._base}/locks")))
 
     async def locks(self) -> list[ReplicationLock]:
         """Return all replication locks with their holders."""
         ledger_ids = sorted(await self.locked())
         paths = (fmt.lock_path(self._root, ledger_id) for ledger_id in ledger_ids)
-        nodes = await map_concurrently(self._node, paths, _READS_AT_ONCE)
+        nodes = await map_concurrently(self._tree.get_if_exists, paths, _READS_AT_ONCE)
         return [
             ReplicationLock(ledger_id, _name(node.data), node.stat.ctime_ms, node.stat.owner)
             for ledger_id, node in zip(ledger_ids, nodes, strict=True)
@@ -242,7 +246,7 @@ class Underreplication:
 
     async def lock_holder(self, ledger_id: LedgerId) -> tuple[str, int] | None:
         """Return a lock's holder ("" if unnamed) and acquisition time in ms, or None if there is no lock."""
-        node = await self._node(fmt.lock_path(self._root, ledger_id))
+        node = await self._tree.get_if_exists(fmt.lock_path(self._root, ledger_id))
         return None if node is None else (_name(node.data), node.stat.ctime_ms)
 
     async def lock(self, ledger_id: LedgerId, holder: str) -> bool:
@@ -251,11 +255,7 @@ class Underreplication:
         Return False if it is held.
         """
         path = fmt.lock_path(self._root, ledger_id)
-        try:
-            await self._tree.create(path, fmt.encode_bookie(holder), ephemeral=True, parents=True)
-        except NodeExistsError:
-            return False
-        return True
+        return await self._tree.create_if_missing(path, fmt.encode_bookie(holder), ephemeral=True)
 
     async def holds_lock(self, ledger_id: LedgerId) -> bool:
         """Return whether this session holds the ledger's replication lock."""
@@ -281,14 +281,14 @@ class Underreplication:
         """
         # The leader node takes precedence, because the first vote may belong to a bkctl process that is
         # waiting for that node.
-        leader = await self._node(f"{self._base}/leader")
+        leader = await self._tree.get_if_exists(f"{self._base}/leader")
         if leader is not None and (name := _text(leader.data)) is not None:
             return name, leader.stat.ctime_ms
         if self._tree.is_flat:
             return None
         path = f"{self._base}/auditorelection"
-        for vote in fmt.vote_order(await self._children(path)):
-            node = await self._node(f"{path}/{vote}")
+        for vote in fmt.vote_order(await self._tree.child_names(path)):
+            node = await self._tree.get_if_exists(f"{path}/{vote}")
             if node is not None:
                 return _name(node.data), node.stat.ctime_ms
         return None
@@ -299,8 +299,8 @@ class Underreplication:
         Those of Pulsar's driver do not vote.
         """
         path = f"{self._base}/auditorelection"
-        votes = fmt.vote_order(await self._children(path))
-        read = await asyncio.gather(*(self._node(f"{path}/{vote}") for vote in votes))
+        votes = fmt.vote_order(await self._tree.child_names(path))
+        read = await asyncio.gather(*(self._tree.get_if_exists(f"{path}/{vote}") for vote in votes))
         nodes = [node for node in read if node is not None]
         leader = await self._tree.exists(f"{self._base}/leader")
         first = leader or (nodes[0].stat if nodes and not self._tree.is_flat else None)
@@ -322,7 +322,7 @@ class Underreplication:
         an existing vote. In a flat store only the leader node decides, because a lower vote can appear later.
         """
         votes, leader = f"{self._base}/auditorelection", f"{self._base}/leader"
-        await self._create_if_missing(votes)
+        await self._tree.create_if_missing(votes)
         while True:
             in_doubt = asyncio.Event()
             own, predecessor = await self._own_vote(votes)
@@ -333,7 +333,7 @@ class Underreplication:
                 if await self._tree.exists(predecessor, event_watcher(in_doubt)) is not None:
                     await in_doubt.wait()
             else:
-                await self._create_if_missing(leader, json.dumps(bookie_id).encode(), ephemeral=True)
+                await self._tree.create_if_missing(leader, json.dumps(bookie_id).encode(), ephemeral=True)
                 if not await self._is_own(own, event_watcher(in_doubt)):
                     continue
                 found = await self._tree.exists(leader, event_watcher(in_doubt))
@@ -347,7 +347,7 @@ class Underreplication:
     async def _own_vote(self, votes: str) -> tuple[str | None, str | None]:
         """Return the paths of this session's first vote and of the vote before it."""
         before = None
-        for name in fmt.vote_order(await self._children(votes)):
+        for name in fmt.vote_order(await self._tree.child_names(votes)):
             if await self._is_own(f"{votes}/{name}"):
                 return f"{votes}/{name}", before
             before = f"{votes}/{name}"
@@ -362,7 +362,7 @@ class Underreplication:
 
         If not, unmarked ledgers may be under-replicated.
         """
-        names = await self._children(self._base)
+        names = await self._tree.child_names(self._base)
         return not {"auditorelection", "leader"}.isdisjoint(names) or await self.any_marked()
 
     async def disabled_stat(self) -> Stat | None:
@@ -373,31 +373,27 @@ class Underreplication:
         """Enable or disable re-replication for all workers. Idempotent."""
         path = f"{self._base}/disable"
         if not on:
-            while not await self._create_if_missing(path):
+            while not await self._tree.create_if_missing(path):
                 if (stat := await self._tree.exists(path)) is not None and not stat.owner:
                     break
                 with suppress(NoNodeError):  # a pause ends by itself, so its node must be replaced
                     await self._tree.multi([DeleteOp(path), CreateOp(path)])
             return
-        try:
-            await self._tree.delete(path, ANY_VERSION)
-        except NoNodeError:
-            pass
+        await self._tree.delete_if_exists(path)
 
     async def pause(self) -> None:
         """Disable re-replication until `end_pause` or the end of the session, unless it is disabled."""
-        await self._create_if_missing(f"{self._base}/disable", ephemeral=True)
+        await self._tree.create_if_missing(f"{self._base}/disable", ephemeral=True)
 
     async def end_pause(self) -> None:
         """End this session's pause. Re-replication stays disabled if an operator has disabled it."""
         path = f"{self._base}/disable"
         if await self._is_own(path):
-            with suppress(NoNodeError):
-                await self._tree.delete(path, ANY_VERSION)
+            await self._tree.delete_if_exists(path)
 
     async def lost_bookie_delay_s(self) -> int | None:
         """Return the lostBookieRecoveryDelay, or None if it is unset or corrupt."""
-        node = await self._node(f"{self._base}/lostBookieRecoveryDelay")
+        node = await self._tree.get_if_exists(f"{self._base}/lostBookieRecoveryDelay")
         try:
             return None if node is None else fmt.decode_recovery_delay(node.data)
         except CorruptDataError:
@@ -406,7 +402,7 @@ class Underreplication:
     async def set_lost_bookie_delay(self, seconds: int, *, if_missing: bool = False) -> None:
         """Set the lostBookieRecoveryDelay. Writing the current value again triggers an audit."""
         path, data = f"{self._base}/lostBookieRecoveryDelay", fmt.encode_recovery_delay(seconds)
-        if not await self._create_if_missing(path, data) and not if_missing:
+        if not await self._tree.create_if_missing(path, data) and not if_missing:
             await self._tree.set(path, data, ANY_VERSION)
 
     async def audit_obstacle(self) -> AuditObstacle | None:
@@ -424,7 +420,7 @@ class Underreplication:
         Source: upstream BookKeeperAdmin.triggerAudit.
         """
         path = f"{self._base}/lostBookieRecoveryDelay"
-        while (node := await self._node(path)) is not None:
+        while (node := await self._tree.get_if_exists(path)) is not None:
             try:
                 await self._tree.set(path, node.data, node.stat.version)
                 return True
@@ -454,7 +450,7 @@ class Underreplication:
 
     async def last_check_ms(self, check: Check) -> int | None:
         """Return when a periodic check last completed, or None if it never did or the node is corrupt."""
-        node = await self._node(f"{self._base}/{check}")
+        node = await self._tree.get_if_exists(f"{self._base}/{check}")
         try:
             time_ms = fmt.NEVER_MS if node is None else fmt.decode_check_time(node.data)
         except CorruptDataError:
@@ -467,30 +463,8 @@ class Underreplication:
         Apache BookKeeper's auditors also schedule from this time.
         """
         path, data = f"{self._base}/{check}", fmt.encode_check_time(now_ms)
-        if not await self._create_if_missing(path, data):
+        if not await self._tree.create_if_missing(path, data):
             await self._tree.set(path, data, ANY_VERSION)
-
-    # -- nodes -----------------------------------------------------------------------------------
-
-    async def _children(self, path: str) -> list[str]:
-        try:
-            return (await self._tree.children(path))[0]
-        except NoNodeError:
-            return []
-
-    async def _create_if_missing(self, path: str, data: bytes = b"", *, ephemeral: bool = False) -> bool:
-        """Create a node unless it exists, and return whether it was created."""
-        try:
-            await self._tree.create(path, data, ephemeral=ephemeral, parents=True)
-        except NodeExistsError:
-            return False
-        return True
-
-    async def _node(self, path: str) -> Node | None:
-        try:
-            return await self._tree.get(path)
-        except NoNodeError:
-            return None
 
 
 def _ledger_ids(names: list[str]) -> list[LedgerId]:

@@ -11,7 +11,6 @@ from collections.abc import Callable, Iterator
 from bkctl.errors import (
     MetadataAccessError,
     MetadataSerializationError,
-    NoNodeError,
     NoSuchLedgerOnMetadataServerError,
 )
 from bkctl.metadata.api import MetadataTree
@@ -163,9 +162,6 @@ def _marker_events(replication: Replication) -> Iterator[Event]:
 
 
 async def _ctimes(tree: MetadataTree, parent: str) -> list[tuple[str, int]]:
-    try:
-        names = [name for name in (await tree.children(parent))[0] if name not in _NOT_BOOKIES]
-    except NoNodeError:
-        return []
+    names = [name for name in await tree.child_names(parent) if name not in _NOT_BOOKIES]
     stats = await map_concurrently(tree.exists, (f"{parent}/{name}" for name in names), _AT_ONCE)
     return [(name, stat.ctime_ms) for name, stat in zip(names, stats, strict=True) if stat is not None]

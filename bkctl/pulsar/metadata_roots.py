@@ -60,18 +60,12 @@ class MetadataRoot:
     async def get(self, path: str) -> Node | None:
         """Read a node, or return None if it does not exist."""
         async with self._reads:
-            try:
-                return await self.tree.get(f"{self.path}/{path}")
-            except NoNodeError:
-                return None
+            return await self.tree.get_if_exists(f"{self.path}/{path}")
 
     async def children(self, path: str) -> list[str]:
         """Return the sorted names of a node's children, or an empty list if the node does not exist."""
         async with self._reads:
-            try:
-                return sorted((await self.tree.children(f"{self.path}/{path}"))[0])
-            except NoNodeError:
-                return []
+            return sorted(await self.tree.child_names(f"{self.path}/{path}"))
 
     async def below(self, paths: Iterable[str]) -> list[str]:
         """Return the paths of all children of the given nodes."""

@@ -5,7 +5,7 @@ from collections.abc import Callable, Sequence
 from itertools import starmap
 from typing import NamedTuple, TypeVar
 
-from bkctl.errors import MetadataLostError, NoNodeError
+from bkctl.errors import MetadataLostError
 from bkctl.metadata.api import EventKind, MetadataTree, Node, SessionState, Watcher, WatchEvent
 from bkctl.metadata.drivers.validation import parent_and_name
 from bkctl.metadata.outage import Outage
@@ -134,10 +134,7 @@ class SessionTree(MetadataTree):
         async def get(number: int, path: str) -> Node | None:
             for _ in range(number // READS_PER_ITERATION):
                 await asyncio.sleep(0)
-            try:
-                return await self.get(path)
-            except NoNodeError:
-                return None
+            return await self.get_if_exists(path)
 
         return await asyncio.gather(*starmap(get, enumerate(paths)))
 

@@ -17,7 +17,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field, replace
 
 from bkctl.client.bookkeeper import BookKeeper
-from bkctl.errors import BadInputError, ConflictError, NodeExistsError, NoNodeError, NotFoundError
+from bkctl.errors import BadInputError, ConflictError, NodeExistsError, NotFoundError
 from bkctl.formats import service_uri
 from bkctl.formats.ledger_id import HOB_PREFIX, high_order_bits
 from bkctl.formats.ledger_path import check_creatable, ledger_path
@@ -26,7 +26,7 @@ from bkctl.formats.log_segment import Truncation
 from bkctl.formats.metadata_backup import STREAMS, StoredNode, in_namespace, order
 from bkctl.formats.service_uri import Driver, ServiceUri
 from bkctl.formats.underreplication import Check
-from bkctl.metadata.api import ANY_VERSION, MetadataTree, Node
+from bkctl.metadata.api import MetadataTree, Node
 from bkctl.metadata.cluster import require_no_live_bookies, require_no_remains
 from bkctl.metadata.copying import AT_ONCE, compare_nodes, estimate_issued_ids, put_node
 from bkctl.metadata.generations import Generations, mark_restored
@@ -280,8 +280,7 @@ async def _write_nodes(
     await mark_restored(tree, root)
     await record_full_restore(tree, root, contents.highest_version + VERSION_MARGIN)
     for check in Check:
-        with suppress(NoNodeError):
-            await tree.delete(f"{root}/underreplication/{check}", ANY_VERSION)
+        await tree.delete_if_exists(f"{root}/underreplication/{check}")
 
     async def write(home: str | None, nodes: list[StoredNode]) -> None:
         if home is not None:

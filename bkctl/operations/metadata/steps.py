@@ -101,9 +101,8 @@ class RestoreResult:
 
 async def read_current_node(store: MetadataStore, subject: NodeSubject, path: str) -> Node | None:
     """Read a node. A ledger without data, which an interrupted restore can leave, counts as missing."""
-    try:
-        node = await store.tree.get(path)
-    except NoNodeError:
+    node = await store.tree.get_if_exists(path)
+    if node is None:
         return None
     return None if subject.kind == "ledger" and not node.data else node
 

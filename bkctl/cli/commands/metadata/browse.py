@@ -131,10 +131,7 @@ async def _rows(kind: str, path: str, depth: int, columns: list[Column]) -> None
 async def _below(store: "MetadataStore", parent: str, depth: int) -> AsyncIterator[list[Row]]:
     import asyncio
 
-    try:
-        names = sort_for_output((await store.tree.children(parent))[0])
-    except NoNodeError:  # it was deleted after its parent was listed
-        return
+    names = sort_for_output(await store.tree.child_names(parent))  # it may have been deleted meanwhile
     for batch in batched(names, _READS_AT_ONCE):
         paths = [f"{parent.rstrip('/')}/{name}" for name in batch]
         nodes = await asyncio.gather(*(_node(store, path) for path in paths))
