@@ -7,31 +7,25 @@ Source: upstream BookkeeperProtocol, AuthHandler.
 """
 
 from bkctl.errors import CorruptDataError, UnauthorizedAccessError
-from bkctl.formats.frame import pack_frame
+from bkctl.formats.frame import V3_HEADER, V3_VERSION, pack_frame
 from bkctl.formats.message import Field, Kind, Message, Schema, decode, encode
 from bkctl.formats.result_code import BY_STATUS, ResultCode
 
 # On the wire: do not change.
-_VERSION_THREE = 3
 _AUTH = 5
 _GET_BOOKIE_INFO = 8
 DISABLED = "AuthDisabledPlugin"  # the plugin name of a bookie that requires no authentication
 
-_HEADER = Schema(
-    Field(1, "version", Kind.INT32, required=True),
-    Field(2, "operation", Kind.INT32, required=True),
-    Field(3, "txnId", Kind.INT64, required=True),
-)
 _AUTH_MESSAGE = Schema(
     Field(1, "authPluginName", Kind.STRING, required=True), Field(2, "payload", Kind.BYTES, required=True)
 )
 _REQUEST = Schema(
-    Field(1, "header", Kind.MESSAGE, required=True, schema=_HEADER),
+    Field(1, "header", Kind.MESSAGE, required=True, schema=V3_HEADER),
     Field(102, "authRequest", Kind.MESSAGE, schema=_AUTH_MESSAGE),
     Field(105, "getBookieInfoRequest", Kind.BYTES),
 )
 _RESPONSE = Schema(
-    Field(1, "header", Kind.MESSAGE, required=True, schema=_HEADER),
+    Field(1, "header", Kind.MESSAGE, required=True, schema=V3_HEADER),
     Field(2, "status", Kind.INT32, required=True),
     Field(102, "authResponse", Kind.MESSAGE, schema=_AUTH_MESSAGE),
     Field(105, "getBookieInfoResponse", Kind.BYTES),
@@ -39,7 +33,7 @@ _RESPONSE = Schema(
 
 
 def _frame(operation: int, **message: object) -> bytes:
-    header: Message = {"version": _VERSION_THREE, "operation": operation, "txnId": 0}
+    header: Message = {"version": V3_VERSION, "operation": operation, "txnId": 0}
     return pack_frame(encode(_REQUEST, {"header": header, **message}))
 
 

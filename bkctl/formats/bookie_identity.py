@@ -12,26 +12,20 @@ from dataclasses import dataclass
 
 from bkctl.errors import CorruptDataError
 from bkctl.formats.bookie_id import is_bookie_id
-from bkctl.formats.frame import pack_frame
+from bkctl.formats.frame import V3_HEADER, V3_VERSION, pack_frame
 from bkctl.formats.message import Field, Kind, Schema, decode, encode
 from bkctl.types import Address, BookieId
 
 RESPONSE_BYTES_MAX = 8 << 10  # enough for the longest bookie id
 
 # On the wire: do not change. `wire.proto` declares the same fields for the bookie.
-_VERSION_THREE = 3
 _GET_BOOKIE_INFO = 8
 _TXN_ID = (1 << 63) - 1  # no other request has it
 
-_HEADER = Schema(
-    Field(1, "version", Kind.INT32, required=True),
-    Field(2, "operation", Kind.INT32, required=True),
-    Field(3, "txnId", Kind.INT64, required=True),
-)
 _IDENTITY = Schema(Field(1, "bookieId", Kind.STRING, required=True), Field(2, "instanceId", Kind.STRING))
 _BOOKIE_INFO = Schema(Field(1000, "identity", Kind.MESSAGE, schema=_IDENTITY))
 _MESSAGE = Schema(
-    Field(1, "header", Kind.MESSAGE, required=True, schema=_HEADER),
+    Field(1, "header", Kind.MESSAGE, required=True, schema=V3_HEADER),
     Field(105, "bookieInfo", Kind.MESSAGE, schema=_BOOKIE_INFO),
 )
 
@@ -70,7 +64,7 @@ class BookieTarget:
 
 def encode_request(expected: BookieIdentity) -> bytes:
     """Return the frame of an identity request."""
-    header = {"version": _VERSION_THREE, "operation": _GET_BOOKIE_INFO, "txnId": _TXN_ID}
+    header = {"version": V3_VERSION, "operation": _GET_BOOKIE_INFO, "txnId": _TXN_ID}
     identity = {"bookieId": expected.bookie_id, "instanceId": expected.instance_id}
     return pack_frame(encode(_MESSAGE, {"header": header, "bookieInfo": {"identity": identity}}))
 

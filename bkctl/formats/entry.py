@@ -98,7 +98,7 @@ class Digester:
         self.digest_bytes = DIGEST_BYTES[digest_type]
         self.master_key = master_key(password)
         self._digests = _digests_of(digest_type, password)
-        self._crc = _crc_of(digest_type)
+        self._crc = crc_of(digest_type)
         self._payload_offset = HEADER_BYTES + self.digest_bytes
         self.open_one: _OpenOne = self._open_one
         """Like `open_entry`, but returns (entry id, payload, LAC, length), or None for invalid input."""
@@ -348,7 +348,7 @@ def _digests_of(digest_type: DigestType, password: bytes) -> _Digests:
     return lambda headers, payloads: (b"" for _ in headers)
 
 
-def _crc_of(digest_type: DigestType) -> Crc | None:
+def crc_of(digest_type: DigestType) -> Crc | None:
     """Return the checksum function of a digest type, or None if it is not a CRC."""
     if digest_type is DigestType.CRC32C:
         from bkctl.runtime.crc import crc32c

@@ -9,6 +9,7 @@ from collections.abc import Iterable, Iterator
 from heapq import merge
 from itertools import chain, pairwise
 
+from bkctl.runtime.text import format_range
 from bkctl.types import EntryId, LedgerMetadata
 
 Range = tuple[int, int]  # first and last entry, both included
@@ -127,7 +128,7 @@ class EntrySet:
         if self.count == 1:
             return f"entry {self.first}"
         spans = self.spans()
-        shown = ", ".join(str(a) if a == b else f"{a}-{b}" for a, b in spans[:_RANGES_SHOWN])
+        shown = ", ".join(format_range(a, b) for a, b in spans[:_RANGES_SHOWN])
         return f"{self.count:,} entries ({shown}{', …' if len(spans) > _RANGES_SHOWN else ''})"
 
 

@@ -12,6 +12,7 @@ Source: upstream BookieNettyServer.
 from struct import Struct
 
 from bkctl.errors import CorruptDataError
+from bkctl.formats.message import Field, Kind, Schema
 
 LENGTH = Struct(">i")
 LENGTH_BYTES = 4
@@ -21,6 +22,14 @@ FRAME_BYTES_MAX = 5_242_880  # upstream's nettyMaxFrameSizeBytes; Pulsar ships 5
 RESPONSE_BYTES_MAX = 128 << 20  # generous, because a bookie's frame limit may exceed the client's
 
 V3_FIRST_BYTE = 0x0A  # the header field of a v3 message; v0, v1 and v2 start with 0, 1 and 2
+
+# For the v3 messages that use the codec in `message`. On the wire: do not change.
+V3_VERSION = 3
+V3_HEADER = Schema(
+    Field(1, "version", Kind.INT32, required=True),
+    Field(2, "operation", Kind.INT32, required=True),
+    Field(3, "txnId", Kind.INT64, required=True),
+)
 
 
 def pack_frame(body: bytes) -> bytes:

@@ -7,26 +7,20 @@ Source: upstream BookkeeperProtocol, BookieRequestProcessor.
 """
 
 from bkctl.errors import CorruptDataError
-from bkctl.formats.frame import LENGTH, LENGTH_BYTES, pack_frame
+from bkctl.formats.frame import LENGTH, LENGTH_BYTES, V3_HEADER, V3_VERSION, pack_frame
 from bkctl.formats.message import Field, Kind, Schema, decode, encode
 from bkctl.formats.result_code import BY_STATUS, ResultCode
 
 START_TLS = 9  # the operation code in the wire protocol; do not change
-_VERSION_THREE = 3
 _TXN_ID = 0  # the client's other v3 requests start at 1
 _RESPONSE_BYTES_MAX = 1024
 
-_HEADER = Schema(
-    Field(1, "version", Kind.INT32, required=True),
-    Field(2, "operation", Kind.INT32, required=True),
-    Field(3, "txnId", Kind.INT64, required=True),
-)
 _REQUEST = Schema(
-    Field(1, "header", Kind.MESSAGE, required=True, schema=_HEADER),
+    Field(1, "header", Kind.MESSAGE, required=True, schema=V3_HEADER),
     Field(106, "startTLSRequest", Kind.BYTES),
 )
 _RESPONSE = Schema(
-    Field(1, "header", Kind.MESSAGE, required=True, schema=_HEADER),
+    Field(1, "header", Kind.MESSAGE, required=True, schema=V3_HEADER),
     Field(2, "status", Kind.INT32, required=True),
 )
 
@@ -34,7 +28,7 @@ REQUEST = pack_frame(
     encode(
         _REQUEST,
         {
-            "header": {"version": _VERSION_THREE, "operation": START_TLS, "txnId": _TXN_ID},
+            "header": {"version": V3_VERSION, "operation": START_TLS, "txnId": _TXN_ID},
             "startTLSRequest": b"",
         },
     )

@@ -18,7 +18,7 @@ from bkctl.quorum.gaps import Stripe, Unreadable, find_unreadable
 from bkctl.quorum.schedule import RoundRobinSchedule
 from bkctl.replicas.lost_entries import bookies_holding, entries_placed_on
 from bkctl.runtime.connection_errors import describe_unresponsive, names
-from bkctl.runtime.text import count_of
+from bkctl.runtime.text import count_of, format_range
 from bkctl.types import BookieId, BookieIndex, EntryId, MetadataState
 
 _RANGES_WALKED_MAX = 200_000
@@ -536,7 +536,7 @@ def _them(entries: int) -> str:
 
 
 def _entries_text(entries: int, ranges: tuple[tuple[int, int], ...]) -> str:
-    shown = ", ".join(str(first) if first == last else f"{first}-{last}" for first, last in ranges[:5])
+    shown = ", ".join(format_range(first, last) for first, last in ranges[:5])
     more = ", …" if len(ranges) > 5 else ""
     if entries == 1:
         return f"entry {shown} is"

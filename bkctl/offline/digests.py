@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 from struct import Struct
 
 from bkctl.errors import DigestMatchError
-from bkctl.formats.entry import DIGEST_BYTES, HEADER_BYTES, LAC_HEADER, Digester
+from bkctl.formats.entry import DIGEST_BYTES, HEADER_BYTES, LAC_HEADER, Digester, crc_of
 from bkctl.offline.corruption import CORRUPTIONS_MAX, Corruption, has_zero_sector
 from bkctl.types import DigestType
 
@@ -243,7 +243,9 @@ def flipped_bit(digest_type: DigestType, entry: bytes) -> tuple[int, int] | None
     if polynomial is None or len(entry) < payload_at:
         return None
     (stored,) = _DIGEST_FIELDS[digest_type].unpack_from(entry, HEADER_BYTES)
-    wrong = stored ^ _crc(digest_type, entry[:HEADER_BYTES] + entry[payload_at:])
+    crc = crc_of(digest_type)
+    assert crc is not None
+    wrong = stored ^ crc(entry[:HEADER_BYTES] + entry[payload_at:])
     if wrong.bit_count() == 1:
         from_end, bit = divmod(wrong.bit_length() - 1, 8)
         return payload_at - 1 - from_end, bit
@@ -258,13 +260,3 @@ def flipped_bit(digest_type: DigestType, entry: bytes) -> tuple[int, int] | None
 
 
 _DIGEST_FIELDS = {DigestType.CRC32C: Struct(">I"), DigestType.CRC32: Struct(">Q")}
-
-
-def _crc(digest_type: DigestType, data: bytes) -> int:
-    if digest_type is DigestType.CRC32C:
-        from bkctl.runtime.crc import crc32c
-
-        return int(crc32c(data))
-    import zlib
-
-    return zlib.crc32(data)

@@ -1,4 +1,4 @@
-"""The file arguments of operations, and the checks and syncs that their writers share."""
+"""The file arguments of operations, and the checks that their writers share."""
 
 import errno
 import os
@@ -30,12 +30,3 @@ def require_creatable_directory(directory: Path) -> None:
         raise NotADirectoryError(errno.ENOTDIR, os.strerror(errno.ENOTDIR), str(existing))
     if existing != directory and not os.access(existing, os.W_OK):
         raise PermissionError(errno.EACCES, os.strerror(errno.EACCES), str(existing))
-
-
-def sync_directory(directory: Path) -> None:
-    """Make the creation or renaming of a file in the directory durable."""
-    descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
-    try:
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)

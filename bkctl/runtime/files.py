@@ -30,3 +30,12 @@ def replace_file(
         os.replace(new, path)
     finally:
         new.unlink(missing_ok=True)
+
+
+def sync_directory(directory: Path) -> None:
+    """Make the creation or renaming of a file in the directory durable."""
+    descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
+    try:
+        os.fsync(descriptor)
+    finally:
+        os.close(descriptor)

@@ -118,3 +118,8 @@ def first_of(items: Collection[object], limit: int) -> str:
     """List the first `limit` items and count the others, such as "a, b and 3 more"."""
     shown = ", ".join(map(str, islice(items, limit)))
     return f"{shown} and {len(items) - limit:,} more" if len(items) > limit else shown
+
+
+def format_range(first: int, last: int) -> str:
+    """Format an inclusive range of ids as `1-3`, or as `7` if it has only one."""
+    return str(first) if first == last else f"{first}-{last}"

@@ -429,6 +429,14 @@ def write_file(fs: Fs, path: Path, data: Buffer, *, sync: bool, create: bool = T
         fs.fsync_dir(path.parent)
 
 
+def write_atomically(fs: Fs, path: Path, data: Buffer) -> None:
+    """Replace a file atomically and durably. A crash can leave the temporary `NAME.new` behind."""
+    temporary = path.with_name(f"{path.name}.new")
+    write_file(fs, temporary, data, sync=True)
+    fs.rename(temporary, path)
+    fs.fsync_dir(path.parent)
+
+
 def sync_file(path: Path, fs: Fs) -> None:
     with open_file(fs, path) as descriptor:
         fs.fsync(descriptor)

@@ -12,7 +12,7 @@ from numpy.typing import NDArray
 from bkctl.errors import BookieStartError, CorruptDataError
 from bkctl.formats import bookie_history as fmt
 from bkctl.formats.bookie_history import GenerationRecord
-from bkctl.storage.fs import Fs, read_file, write_file
+from bkctl.storage.fs import Fs, read_file, write_atomically, write_file
 from bkctl.storage.ledger_ids import ascending_ids
 
 log = logging.getLogger(__name__)
@@ -153,11 +153,8 @@ class StoreHistory:
     def _write(self, current: Path, name: str, data: bytes) -> None:
         if name == fmt.GENERATION_NAME:  # it fits into a sector
             write_file(self._fs, current / name, data, sync=True)
-            return
-        temporary = current / f"{name}.new"
-        write_file(self._fs, temporary, data, sync=True)
-        self._fs.rename(temporary, current / name)
-        self._fs.fsync_dir(current)
+        else:
+            write_atomically(self._fs, current / name, data)
 
 
 def _has_record(fs: Fs, current: Path) -> bool:

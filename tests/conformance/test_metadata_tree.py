@@ -111,6 +111,25 @@ async def test_a_missing_node_is_not_found(driver: Driver) -> None:
                 await call
 
 
+async def test_the_conditional_calls_accept_missing_and_existing_nodes(driver: Driver) -> None:
+    async with driver.sessions(1) as (tree,):
+        assert await tree.child_names("/a") == []
+        assert await tree.create_if_missing("/a/b", b"first", ephemeral=True)
+        assert not await tree.create_if_missing("/a/b", b"second")
+        node = await tree.get_if_exists("/a/b")
+        assert node is not None
+        assert (node.data, node.stat.owner) == (b"first", tree.session_id)
+        assert await tree.child_names("/a") == ["b"]
+        for data in (b"created", b"overwritten"):
+            await tree.set_or_create("/c/d", data)
+            assert (await tree.get("/c/d")).data == data
+        with pytest.raises(NotEmptyError):
+            await tree.delete_if_exists("/c")
+        for _ in range(2):
+            await tree.delete_if_exists("/c/d")
+            assert await tree.get_if_exists("/c/d") is None
+
+
 async def test_many_nodes_are_read_as_each_one_is(driver: Driver) -> None:
     async with driver.sessions(1) as (tree,):
         await apply_in_order(tree, [CreateOp(f"/{number}", b"%d" % number) for number in range(0, 998, 2)])

@@ -19,7 +19,7 @@ from bkctl.autorecovery.statistics import AuditorStatistics
 from bkctl.client.bookkeeper import BookKeeper
 from bkctl.errors import BkctlError, MetadataStoreError
 from bkctl.metadata.underreplication import LostBookieDelay
-from bkctl.runtime.tasks import run_all
+from bkctl.runtime.tasks import run_all, wait_for
 from bkctl.types import BookieId
 
 _RETRY_S = 1.0
@@ -103,11 +103,7 @@ class Auditor:
                 except BkctlError as error:
                     log.warning("the audit failed and will be retried: %s", error)
                     wait_s = OUTAGE_GRACE_S
-                try:
-                    async with asyncio.timeout(wait_s):
-                        await self._woken.wait()
-                except TimeoutError:
-                    pass
+                await wait_for(self._woken, wait_s)
         finally:
             for end in ends:
                 end()

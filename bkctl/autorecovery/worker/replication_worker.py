@@ -19,7 +19,7 @@ from bkctl.autorecovery.worker.ledger_replicator import LedgerReplicator
 from bkctl.autorecovery.worker.queue import ReplicationQueue
 from bkctl.errors import BkctlError, MetadataStoreError, NoNodeError
 from bkctl.metadata.store import MetadataStore
-from bkctl.runtime.tasks import run_all
+from bkctl.runtime.tasks import run_all, wait_for
 from bkctl.types import BookieId, LedgerId
 
 _POLL_S = 2.0
@@ -85,11 +85,7 @@ class ReplicationWorker:
             self._idle.clear()
             self._news.set()
             self._news.clear()
-            try:
-                async with asyncio.timeout(_POLL_S):
-                    await (asyncio.Event() if self._queue.is_empty else self._idle).wait()
-            except TimeoutError:
-                pass
+            await wait_for(asyncio.Event() if self._queue.is_empty else self._idle, _POLL_S)
 
     async def _scan_markers(self) -> None:
         now_s = asyncio.get_running_loop().time()

@@ -37,7 +37,7 @@ from bkctl.quorum.missing_replicas import MissingReplicas
 from bkctl.quorum.schedule import RoundRobinSchedule
 from bkctl.runtime import running_time
 from bkctl.runtime.backoff import Backoff
-from bkctl.runtime.tasks import cancel
+from bkctl.runtime.tasks import cancel, wait_for
 from bkctl.runtime.text import count_of, first_of
 from bkctl.types import INVALID_ENTRY_ID, BookieId, BookieIndex, EntryId, LedgerId, MetadataState
 
@@ -123,11 +123,7 @@ class Backfill:
 
     async def pause(self, seconds: float) -> None:
         """Sleep for `seconds`, or until the client starts closing."""
-        try:
-            async with asyncio.timeout(seconds):
-                await self._closing.wait()
-        except TimeoutError:
-            pass
+        await wait_for(self._closing, seconds)
 
     async def close(self) -> None:
         """Continue for up to `copies_linger_ms`, then stop and log the replicas that are still missing."""

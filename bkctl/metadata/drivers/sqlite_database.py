@@ -29,6 +29,7 @@ from bkctl.errors import (
     MetadataLostError,
     MetadataUnreachableError,
 )
+from bkctl.runtime.files import sync_directory
 from bkctl.runtime.timestamps import now_ms
 
 SCHEMA = 1
@@ -279,11 +280,7 @@ class Database:
                 connection.close()  # checkpoints and removes the log
             if not self._publish(draft):
                 return
-            directory = os.open(self.path.parent, os.O_RDONLY | os.O_DIRECTORY)
-            try:
-                os.fsync(directory)  # on macOS, the first commit flushes the drive's cache
-            finally:
-                os.close(directory)
+            sync_directory(self.path.parent)  # on macOS, the first commit flushes the drive's cache
         finally:
             draft.unlink(missing_ok=True)
 

@@ -26,11 +26,11 @@ from bkctl.formats.cookie import Cookie, split_directories
 from bkctl.offline.cookies import VERSION_NAME, read_version
 from bkctl.offline.directories import CURRENT, BookieDirectories
 from bkctl.offline.indexes import find_indexes
-from bkctl.storage.fs import OsFs, write_file
+from bkctl.storage.fs import OsFs, write_atomically
 from bkctl.storage.journal.files import read_last_marks, replay
 
 _SHOWN = 3
-_NEW_VERSION = f"{VERSION_NAME}.new"  # until it is complete
+_NEW_VERSION = f"{VERSION_NAME}.new"  # left by an interrupted `write_atomically`
 
 
 @dataclass(frozen=True, slots=True)
@@ -123,10 +123,7 @@ def apply(expansion: Expansion, settings: BookieSettings, stamp: str) -> list[Pa
             backup = current / f"{VERSION_NAME}.BACKUP-{stamp}"
             shutil.copyfile(version, backup)
             backups.append(backup)
-        temporary = current / _NEW_VERSION
-        write_file(fs, temporary, data, sync=True)
-        fs.rename(temporary, version)
-        fs.fsync_dir(current)
+        write_atomically(fs, version, data)
     return backups
 
 

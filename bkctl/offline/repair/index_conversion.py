@@ -37,7 +37,7 @@ from bkctl.offline.directories import BookieDirectories
 from bkctl.offline.files import Read, open_read_only
 from bkctl.offline.indexes import DbIndex, index_files, parse_ledger_header
 from bkctl.offline.repair.log_moves import relocated
-from bkctl.storage.fs import Fs
+from bkctl.storage.fs import Fs, open_file
 from bkctl.storage.index import (
     LEDGERS_NAME,
     LOCATIONS_NAME,
@@ -173,8 +173,7 @@ class IdxTarget:
             data.master_key, fenced=data.fenced, explicit_lac=data.explicit_lac
         )
         self._fs.mkdir(path.parent)
-        descriptor = self._fs.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL)
-        try:
+        with open_file(self._fs, path, os.O_WRONLY | os.O_CREAT | os.O_EXCL) as descriptor:
             self._fs.write(descriptor, header, 0)
             slots = 0
             for entry_ids, locations in batches:
@@ -187,8 +186,6 @@ class IdxTarget:
                 self._write(descriptor, entry_ids, locations)
             pages = -(-slots * idx_format.SLOT_BYTES // self._page_bytes)
             self._fs.truncate(descriptor, idx_format.HEADER_BYTES + pages * self._page_bytes)
-        finally:
-            self._fs.close(descriptor)
 
     def _write(self, descriptor: int, entry_ids: NDArray[np.int64], locations: NDArray[np.int64]) -> None:
         breaks = np.flatnonzero(np.diff(entry_ids) > _GAP_SLOTS_MAX) + 1

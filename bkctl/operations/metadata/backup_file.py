@@ -30,10 +30,11 @@ from bkctl.formats.metadata_backup import (
 from bkctl.formats.service_uri import ServiceUri
 from bkctl.metadata.api import MetadataTree
 from bkctl.metadata.drivers.validation import check_write
-from bkctl.operations.files import FilePath, path_or_stream, sync_directory
+from bkctl.operations.files import FilePath, path_or_stream
 from bkctl.operations.metadata.backup import BackupSource, SegmentCheck, read_live_backup
 from bkctl.operations.metadata.nodes import classify_node, stream_home_of
 from bkctl.operations.progress import ProgressCallback, notify, report_step
+from bkctl.runtime.files import sync_directory
 
 _LEVEL = 6
 _BUFFER_BYTES = 64 << 10

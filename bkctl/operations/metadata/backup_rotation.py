@@ -26,7 +26,6 @@ from pathlib import Path
 from bkctl.errors import BadInputError, BkctlError, CorruptDataError, NotFoundError
 from bkctl.formats import service_uri
 from bkctl.formats.metadata_backup import Head, StoredNode
-from bkctl.operations.files import sync_directory
 from bkctl.operations.metadata.backup import BackupSource
 from bkctl.operations.metadata.backup_file import (
     BackupResult,
@@ -36,6 +35,7 @@ from bkctl.operations.metadata.backup_file import (
     write_backup,
 )
 from bkctl.operations.progress import ProgressCallback, notify, report_step
+from bkctl.runtime.files import sync_directory
 from bkctl.runtime.threads import in_thread
 
 _NAME = re.compile(

@@ -53,9 +53,9 @@ from bkctl.errors import CorruptDataError, NotRecordedError
 from bkctl.metadata.api import MetadataTree
 from bkctl.metadata.cluster import read_instance_id
 from bkctl.metadata.recording_tree import NodeChange
-from bkctl.operations.files import sync_directory
 from bkctl.operations.metadata.changes import RecordedChange
 from bkctl.operations.progress import ProgressCallback, notify
+from bkctl.runtime.files import sync_directory
 from bkctl.runtime.threads import in_thread
 from bkctl.runtime.timestamps import iso_time, now_ms
 from bkctl.runtime.user_directories import user_directory

@@ -9,7 +9,7 @@ from pathlib import Path
 from bkctl.config.bookie import BookieSettings
 from bkctl.formats.directory_label import Positions, Role
 from bkctl.formats.small_files import SMALL_FILE_BYTES_MAX
-from bkctl.storage.fs import NO_SPACE, Fs
+from bkctl.storage.fs import NO_SPACE, Fs, open_file
 
 # An operator can correct these without losing data, and most would affect all directories alike.
 _NOT_THE_DISK = NO_SPACE | {errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.EACCES, errno.EPERM}
@@ -55,15 +55,12 @@ def probe(fs: Fs, path: str) -> OSError | None:
     Opening the file for writing detects a file system that was remounted read-only. Nothing is written.
     """
     try:
-        fd = fs.open(Path(path, "current", "VERSION"), os.O_RDWR)
-        try:
+        with open_file(fs, Path(path, "current", "VERSION"), os.O_RDWR) as fd:
             with suppress(OSError):  # of these calls, only a write blocks on a frozen file system
                 fs.write(fd, b"", 0)
             fs.fsync(fd)
             fs.drop_cached(fd, 0, 0)
             fs.read(fd, SMALL_FILE_BYTES_MAX, 0)
-        finally:
-            fs.close(fd)
     except OSError as error:
         return error.with_traceback(None) if is_disk_failure(error) else None
     return None

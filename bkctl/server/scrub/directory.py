@@ -29,7 +29,7 @@ from bkctl.server.scrub.index_markers import IndexMarkers
 from bkctl.server.scrub.repair import EntryRepair
 from bkctl.server.scrub.throttle import ScrubThrottle
 from bkctl.storage.entry_log import log_ids
-from bkctl.storage.fs import Fs, read_file, write_file
+from bkctl.storage.fs import Fs, read_file, write_atomically
 from bkctl.storage.scrub.index_search import DanglingFilter, IndexPage, RangeFilter, pages_from, pages_of
 from bkctl.storage.scrub.log_scan import LogScan
 from bkctl.storage.scrub.uncached import file_size
@@ -467,11 +467,8 @@ class DirectoryScrubber:
                 log.info("%s cannot be written: %s", self._path, error)
 
     def _write(self, data: bytes) -> None:
-        fs, temporary = self._environment.fs, self._path.with_suffix(".new")
         self._environment.check_directory(self._storage.directory)
-        write_file(fs, temporary, data, sync=True)
-        fs.rename(temporary, self._path)
-        fs.fsync_dir(self._path.parent)
+        write_atomically(self._environment.fs, self._path, data)
 
 
 def load_state(fs: Fs, current: Path) -> ScrubState:

@@ -7,7 +7,7 @@ import typer
 from bkctl.bench.load import Load, write_hdr
 from bkctl.bench.read import measure_reads
 from bkctl.cli.arguments import LedgerArgument, PasswordFile, parse_ledger_id, read_password
-from bkctl.cli.commands.bench.options import Batch, HdrOut, WarmUp
+from bkctl.cli.commands.bench.options import Batch, HdrOut, Outstanding, WarmUp
 from bkctl.cli.commands.bench.rows import columns, emit_result
 from bkctl.cli.context import metadata_uri
 from bkctl.cli.event_loop import run
@@ -21,10 +21,7 @@ def read(
     entries: Annotated[
         int | None, typer.Option("-n", "--entries", min=1, metavar="N", help="Read only the first N entries.")
     ] = None,
-    outstanding: Annotated[
-        int,
-        typer.Option("--outstanding", min=1, metavar="N", help="Maximum number of entries in flight."),
-    ] = 1000,
+    outstanding: Outstanding = 1000,
     batch: Batch = None,
     in_random_order: Annotated[
         bool, typer.Option("--random", help="Read N single entries at random, instead of batches in order.")

@@ -15,7 +15,7 @@ from bkctl.cli.shared.admin_calls import AllBookies, Bookies, collect_rows
 from bkctl.cli.shared.bookie_options import ConfFile
 from bkctl.cli.traits import Traits
 from bkctl.operations.bookies import control, gc
-from bkctl.runtime.text import count_of
+from bkctl.runtime.text import count_of, format_range
 
 if TYPE_CHECKING:
     from bkctl.admin.http.client import HttpAdminClient
@@ -32,7 +32,7 @@ def _ranges(ledger_ids: Iterable[int], limit: int = _RANGES_MAX) -> str:
             ranges[-1][1] = ledger_id
         else:
             ranges.append([ledger_id, ledger_id])
-    shown = [str(first) if first == last else f"{first}-{last}" for first, last in ranges[:limit]]
+    shown = [format_range(first, last) for first, last in ranges[:limit]]
     return ", ".join(shown + ["..."] * (len(ranges) > limit))
 
 

@@ -18,6 +18,7 @@ from bkctl.cli.rows.options import has_row_options
 from bkctl.errors import BadInputError, NoSuchEntryError, ReadError
 from bkctl.formats.loss_record import LossRecord
 from bkctl.runtime.connection_errors import describe_unresponsive, strip_bookie_prefix
+from bkctl.runtime.text import format_range
 
 if TYPE_CHECKING:
     from bkctl.inspection.facts import Replica, ReplicaSurvey
@@ -27,7 +28,7 @@ _RANGES_SHOWN = 4
 
 def _ranges_text(ranges: list[list[int]]) -> str:
     limit = screen_limit(_RANGES_SHOWN)
-    texts = [str(first) if first == last else f"{first}-{last}" for first, last in ranges[:limit]]
+    texts = [format_range(first, last) for first, last in ranges[:limit]]
     return ",".join(texts) + (f",… ({len(ranges)})" if len(ranges) > limit else "") or "-"
 
 
