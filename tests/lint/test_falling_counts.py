@@ -13,8 +13,8 @@ import pytest
 ROOT = Path(__file__).parents[2]
 
 # Lower a number when its test asks for that, and never raise it.
-PRIVATE_PATCHES = 241
-IMPORTS_IN_FUNCTIONS = 373
+PRIVATE_PATCHES = 238
+IMPORTS_IN_FUNCTIONS = 371
 
 _PRIVATE = re.compile(r"(?:^|\.)_(?!_\w+__\b)\w")
 _PATCHER = re.compile(r"(?:^|\.)(?:setattr|delattr|setitem|delitem|patch(?:\.object|\.dict|\.multiple)?)$")
@@ -29,13 +29,23 @@ def private_patches(tree: ast.AST) -> set[int]:
 def _patched_names(node: ast.AST) -> Iterator[str]:
     match node:
         case ast.Attribute(ctx=ast.Store() | ast.Del()):
-            yield ast.unparse(node)
+            yield _path_of(node)
         case ast.Call(args=[ast.Constant(str() as path), *_]) if _is_patcher(node):
             yield path
         case ast.Call(args=[target, ast.Constant(str() as name), *_]) if _is_patcher(node):
-            yield f"{ast.unparse(target)}.{name}"
+            yield f"{_path_of(target)}.{name}"
         case ast.Call(args=[target, *_]) if _is_patcher(node):
-            yield ".".join([ast.unparse(target), *(keyword.arg or "" for keyword in node.keywords)])
+            yield ".".join([_path_of(target), *(keyword.arg or "" for keyword in node.keywords)])
+
+
+def _path_of(node: ast.AST) -> str:
+    """Return the dotted names of an expression, without arguments and subscripts, which are only read."""
+    match node:
+        case ast.Attribute(value=owner, attr=name):
+            return f"{_path_of(owner)}.{name}"
+        case ast.Call(func=inner) | ast.Subscript(value=inner):
+            return _path_of(inner)
+    return getattr(node, "id", "")
 
 
 def _is_patcher(call: ast.Call) -> bool:
@@ -108,6 +118,8 @@ def test_libraries_have_no_further_imports_inside_functions() -> None:
         ("monkeypatch.setattr(module, 'LIMIT', '_text')", 0),
         ("monkeypatch.setattr(Class, '__init__', _replacement)", 0),
         ("self._own = bookie._limit", 0),
+        ("find(store._path(7)).data = 1", 0),
+        ("bookies[0]._guard().limit = 1", 1),
         ("_own.limit = 1", 0),
     ],
 )
