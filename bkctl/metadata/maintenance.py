@@ -136,10 +136,8 @@ class MaintenanceManager:
         """
         while True:
             await self._tree.sync(self._timeline)
-            node, delay = (
-                await self._tree.get_if_exists(self._path),
-                await self._tree.get_if_exists(self._delay_path),
-            )
+            node = await self._tree.get_if_exists(self._path)
+            delay = await self._tree.get_if_exists(self._delay_path)
             old, now_ms = self._decoded(node), await self._read_clock()
             reservations = tuple(sorted(change(old.active(now_ms), now_ms)))
             raised, ops = self._adjust_delay(old, reservations, delay, now_ms)

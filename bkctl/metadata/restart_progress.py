@@ -88,10 +88,8 @@ class RestartProgress:
     async def write(self, record: RestartRecord | None) -> None:
         """Replace the record that was last read or written; None deletes it. Raises ConflictError."""
         await self.lock()
-        found, data = (
-            await self._tree.get_if_exists(self._path),
-            None if record is None else encode_restart(record),
-        )
+        found = await self._tree.get_if_exists(self._path)
+        data = None if record is None else encode_restart(record)
         stored = None if found is None else found.data
         if found != self._seen and stored != data and (stored is None or stored != self._sent):
             raise _taken_over()

@@ -9,7 +9,6 @@ import asyncio
 import logging
 from array import array
 from collections.abc import Sequence
-from contextlib import suppress
 
 from bkctl.errors import BkctlError
 from bkctl.metadata.api import SessionState
@@ -18,6 +17,7 @@ from bkctl.metadata.store import MetadataStore
 from bkctl.runtime.backoff import Backoff
 from bkctl.runtime.batches import batched
 from bkctl.runtime.rate_limiter import RateLimiter
+from bkctl.runtime.tasks import wait_for
 from bkctl.runtime.text import count_of
 from bkctl.server.admission.known_fences import KnownFences, OldLedgers
 from bkctl.types import LedgerId, LedgerMetadata
@@ -42,9 +42,7 @@ class StartupScan:
 
     async def wait_for_newest(self) -> None:
         """Wait until the newest ledgers have been read, but only briefly, because the start waits for it."""
-        with suppress(TimeoutError):
-            async with asyncio.timeout(_START_DELAY_S_MAX):
-                await self._has_read_newest.wait()
+        await wait_for(self._has_read_newest, _START_DELAY_S_MAX)
 
     async def run(self) -> None:
         """Scan the ledgers once, however long the store is unavailable."""
