@@ -57,6 +57,9 @@ class BlockingLedgerWriter(WriterWrapper[LedgerWriter]):
     Use it as a context manager, or call `close`.
     """
 
+    def __init__(self, loop: LoopThread, writer: LedgerWriter) -> None:
+        super().__init__(loop, writer)
+
     @property
     def ledger_id(self) -> LedgerId:
         """The id of the ledger."""
@@ -69,13 +72,23 @@ class BlockingLedgerWriter(WriterWrapper[LedgerWriter]):
     ensemble_changes: Forwarded[int] = Forwarded(LedgerWriter.ensemble_changes)
     closed: Forwarded[bool] = Forwarded(LedgerWriter.closed)
 
-    add = waiting(LedgerWriter.add)
     append = waiting(LedgerWriter.add)
     publish_last_add_confirmed = waiting(LedgerWriter.publish_last_add_confirmed)
     force = waiting(LedgerWriter.force)
     close = waiting(LedgerWriter.close)
     close_soon = waiting(LedgerWriter.close_soon)
     abort = releasing(LedgerWriter.abort)
+
+    def add(self, payload: Payload) -> EntryId:
+        """Add an entry and wait until an ack quorum has stored it, as `append` does.
+
+        Args:
+            payload: The content of the entry, as a bytes-like object.
+
+        Returns:
+            The id of the entry.
+        """
+        return self.append(payload)
 
     def append_many(self, payloads: Sequence[Payload]) -> tuple[EntryId, EntryId]:
         """Add consecutive entries and wait until an ack quorum has stored all of them.
@@ -137,6 +150,9 @@ class BlockingLedgerReader(Wrapper[LedgerReader], Closeable):
 
     Use it as a context manager, or call `close`.
     """
+
+    def __init__(self, loop: LoopThread, reader: LedgerReader) -> None:
+        super().__init__(loop, reader)
 
     @property
     def ledger_id(self) -> LedgerId:

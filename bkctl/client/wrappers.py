@@ -24,17 +24,26 @@ _Writer = TypeVar("_Writer", bound=AbstractAsyncContextManager[Any, None])
 _AsyncMethod = Callable[Concatenate[Any, P], Coroutine[Any, Any, T]]
 _Method = Callable[Concatenate["Wrapper[Any]", P], T]
 
+if TYPE_CHECKING:
+    from typing import Generic as _Generic
+else:
 
-class Wrapper(Generic[T]):
+    class _Generic:
+        """Replaces `Generic` at run time, so that a program's subclass may list that base first."""
+
+        __class_getitem__ = classmethod(GenericAlias)
+
+
+class Wrapper(_Generic[T]):
     """The base of the blocking classes, which holds an asyncio object and the loop that it belongs to."""
 
     def __init__(self, loop: LoopThread, wrapped: T) -> None:
         self._loop = loop
         self._wrapped = wrapped
 
-    def __init_subclass__(cls) -> None:
+    def __init_subclass__(cls, **options: object) -> None:
         """Name the derived methods as if the class had defined them, for `help` and `pickle`."""
-        super().__init_subclass__()
+        super().__init_subclass__(**options)
         for name, member in vars(cls).items():
             method = member.__func__ if isinstance(member, staticmethod) else member
             if inspect.isfunction(method) and method.__module__ == __name__:

@@ -61,6 +61,9 @@ class BlockingLogWriter(WriterWrapper[LogWriter]):
     for the records that other threads are writing.
     """
 
+    def __init__(self, loop: LoopThread, writer: LogWriter) -> None:
+        super().__init__(loop, writer)
+
     @property
     def name(self) -> str:
         """The name of the stream."""
@@ -109,6 +112,9 @@ class BlockingLogReader(Wrapper[LogReader], Closeable):
 
     Iterate over it to receive `LogRecord` objects. Another thread may call `close` to stop an iteration.
     """
+
+    def __init__(self, loop: LoopThread, reader: LogReader) -> None:
+        super().__init__(loop, reader)
 
     @property
     def name(self) -> str:

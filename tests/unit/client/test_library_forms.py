@@ -6,7 +6,7 @@ import math
 import re
 from collections.abc import AsyncGenerator, Iterator
 from pathlib import Path
-from typing import get_args, get_origin
+from typing import Generic, TypeVar, get_args, get_origin
 from unittest.mock import Mock
 
 import pytest
@@ -78,7 +78,7 @@ def descendants(cls: type) -> set[type]:
 
 
 def test_every_blocking_class_is_compared() -> None:
-    found = {each for each in descendants(Wrapper) if each.__module__ != Wrapper.__module__}
+    found = {each for each in descendants(Wrapper) if each.__module__.endswith(".blocking")}
     assert found == set(BLOCKING_FORM.values())
 
 
@@ -123,6 +123,24 @@ def test_the_handle_of_a_closed_client_can_only_be_released(
     getattr(handle, release)()
     with pytest.raises(ClientClosedError):
         list(getattr(handle, other)())
+
+
+@pytest.mark.parametrize("synchronous", BLOCKING_FORM.values())
+def test_a_program_may_combine_a_blocking_class_with_other_bases(synchronous: type) -> None:
+    class Plugin:
+        def __init_subclass__(cls, label: str) -> None:
+            cls.label = label
+
+    class Combined(Generic[TypeVar("T")], synchronous, Plugin, label="mine"):
+        pass
+
+    assert Combined[int].label == "mine"
+
+
+def test_a_blocking_add_uses_a_replaced_append() -> None:
+    writer = client.BlockingLedgerWriter(loop=Mock(), writer=Mock())
+    writer.append = len
+    assert writer.add(b"abc") == 3
 
 
 @pytest.fixture
