@@ -1,9 +1,8 @@
 """Helpers for asyncio tasks, and the bounded concurrent map."""
 
 import asyncio
-import sys
 from collections import deque
-from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Iterable
+from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Coroutine, Iterable
 from contextlib import asynccontextmanager, suppress
 from typing import Any, Generic, Self, TypeVar
 
@@ -182,6 +181,14 @@ async def map_concurrently(
     return [results[number] for number in range(len(results))]
 
 
-async def run_all(work: Iterable[Awaitable[object]]) -> None:
-    """Run all coroutines at once. The first error cancels the others, and is raised."""
-    await for_each(lambda each: each, work, sys.maxsize)
+async def run_all(work: Iterable[Coroutine[Any, Any, object]]) -> None:
+    """Run services side by side. The first error cancels the others, and is raised.
+
+    Unlike a call of a map, a service that ends with a cancellation of its own does not affect the others.
+    """
+    try:
+        async with asyncio.TaskGroup() as group:
+            for each in work:
+                group.create_task(each)
+    except ExceptionGroup as errors:
+        raise errors.exceptions[0] from None

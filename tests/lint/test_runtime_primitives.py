@@ -20,6 +20,7 @@ _PATTERNS = {  # each is searched for in the normalized source of a function
 _CANDIDATE = re.compile(r"\b2 ?\*|\*=? 2\b|asyncio\.Task|gather\(|run_all\(|create_task\(")  # saves time
 _ALLOWED = {
     "runtime/backoff.py double: back-off",
+    "runtime/tasks.py run_all: workers",
     # These are not maps: the tasks come and go on request, serve an endless queue, or follow from results.
     "localcluster/cluster.py supervise: workers",
     "autorecovery/worker/replication_worker.py _work: workers",

@@ -9,7 +9,7 @@ from contextlib import suppress
 
 import pytest
 
-from bkctl.runtime.tasks import ConcurrentMap, map_concurrently, run_all
+from bkctl.runtime.tasks import ConcurrentMap, for_each, map_concurrently, run_all
 
 pytestmark = pytest.mark.instant
 
@@ -123,8 +123,21 @@ async def test_an_error_leaves_no_reference_cycle():
     gc.disable()
     try:
         with suppress(ItemError):
-            await run_all([fail(), fail(), asyncio.Event().wait()])
+            await for_each(lambda call: call(), [fail, fail, asyncio.Event().wait], 3)
         await asyncio.sleep(1)
         assert not errors
     finally:
         gc.enable()
+
+
+async def test_a_service_that_awaits_a_cancelled_future_does_not_stop_the_others():
+    finished = []
+
+    async def interrupted():
+        raise asyncio.CancelledError
+
+    async def other():
+        finished.append(await asyncio.sleep(1, "other"))
+
+    await run_all([interrupted(), other()])
+    assert finished == ["other"]
