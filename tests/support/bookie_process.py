@@ -101,7 +101,8 @@ class BookieProcess:
         ready, _, _ = select.select([self.process.stdout], [], [], timeout_s)
         line = self.process.stdout.readline().decode() if ready else ""
         if not line.startswith("ready "):
-            raise AssertionError(f"{self.name} is not ready: {line!r}\n{self.log.read_text()[-2000:]}")
+            reason = f"it exited with {self.process.wait()}" if ready and not line else repr(line)
+            raise AssertionError(f"{self.name} is not ready: {reason}\n{self.log.read_text()[-2000:]}")
         self.address = line.partition(" at ")[2].strip()
         self._index_processes = index_processes(self.process.pid)
 
