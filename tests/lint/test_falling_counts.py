@@ -13,7 +13,7 @@ import pytest
 ROOT = Path(__file__).parents[2]
 
 # Lower a number when its test asks for that, and never raise it.
-PRIVATE_PATCHES = 238
+PRIVATE_PATCHES = 240
 IMPORTS_IN_FUNCTIONS = 371
 
 _PRIVATE = re.compile(r"(?:^|\.)_(?!_\w+__\b)\w")
@@ -22,13 +22,13 @@ _PATCHER = re.compile(r"(?:^|\.)(?:setattr|delattr|setitem|delitem|patch(?:\.obj
 
 def private_patches(tree: ast.AST) -> set[int]:
     """Return the lines that replace a private name of another object, by a call or by an assignment."""
-    nodes = (node for node in ast.walk(tree) if isinstance(node, (ast.Attribute, ast.Call)))
+    nodes = (node for node in ast.walk(tree) if isinstance(node, (ast.Attribute, ast.Subscript, ast.Call)))
     return {node.lineno for node in nodes if any(map(_is_private, _patched_names(node)))}
 
 
 def _patched_names(node: ast.AST) -> Iterator[str]:
     match node:
-        case ast.Attribute(ctx=ast.Store() | ast.Del()):
+        case ast.Attribute(ctx=context) | ast.Subscript(ctx=context) if not isinstance(context, ast.Load):
             yield _path_of(node)
         case ast.Call(args=[ast.Constant(str() as path), *_]) if _is_patcher(node):
             yield path
@@ -45,6 +45,8 @@ def _path_of(node: ast.AST) -> str:
             return f"{_path_of(owner)}.{name}"
         case ast.Call(func=inner) | ast.Subscript(value=inner):
             return _path_of(inner)
+        case ast.JoinedStr():
+            return ast.unparse(node)
     return getattr(node, "id", "")
 
 
@@ -120,6 +122,8 @@ def test_libraries_have_no_further_imports_inside_functions() -> None:
         ("self._own = bookie._limit", 0),
         ("find(store._path(7)).data = 1", 0),
         ("bookies[0]._guard().limit = 1", 1),
+        ("monkeypatch.setattr(f'{MODULE}._LIMIT', 1)", 1),
+        ("module._TABLE[key] = 1", 1),
         ("_own.limit = 1", 0),
     ],
 )
