@@ -410,6 +410,14 @@ class Simulation:
                     self.oracle.released(retained)
                     self._call(bookie.process, bookie.server.deletions.release(len(retained)))
 
+    def do_expect_stored(self, name: str) -> None:
+        """Require that every acknowledged entry is stored, which the oracle does not after a deletion."""
+        ledger = self.oracle.ledgers[name]
+        assert ledger.acknowledged, f"{name} has no entries to check"
+        for entry_id in range(ledger.acknowledged):
+            is_stored = any(self.oracle.has(each, ledger, entry_id) for each in ledger.write_set(entry_id))
+            assert is_stored, f"I21: entry {entry_id} of {name} was deleted, although the ledger has returned"
+
     def _stop_clients(self, but: list[Process] | None = None) -> None:
         kept = [*(but or ()), *(bookie.process for bookie in self.bookies)]
         for process in self.machines.processes:
