@@ -210,6 +210,7 @@ class SimBookie:
         self._indexes = Disk()
         self._fs = _Fs()
         self._stored: dict[tuple[int, int], bytes] = {}  # what it had when it stopped
+        self._identified: set[int] = set()  # the ledgers that it had identified and journaled by then
         self._generation_was_behind = False
         self.settings = BookieSettings(
             metadata_uri=URI,
@@ -248,7 +249,16 @@ class SimBookie:
             raise
         self.server = server
         process.log("serves")
+        self._check_identities(server)
         server.failed.add_done_callback(lambda _: process.world.after(0, partial(self._exit, process)))
+
+    def _check_identities(self, server: BookieServer) -> None:
+        """Check that no identity was lost, because `gc release` would delete such a ledger if it returns."""
+        for ledger_id, entry_id in self._stored:
+            ledger = server.storage.ledger(ledger_id)
+            if ledger_id in self._identified and ledger is not None and ledger.identity is None:
+                is_stored = self.entry(ledger_id, entry_id) is not None
+                assert not is_stored, f"I21: {self.name} has lost the identity of ledger {ledger_id}"
 
     @property
     def _listening(self) -> BookieServer | None:
@@ -275,6 +285,14 @@ class SimBookie:
 
     def _remember_entries(self) -> None:
         self._stored = {key: entry for key in self._keys() if (entry := self.entry(*key)) is not None}
+        self._identified = {
+            ledger_id
+            for ledger_id, _ in self._stored
+            if (ledger := self._listening.storage.ledger(ledger_id)) is not None
+            and ledger.identity is not None
+            and ledger.writer_checked
+            and ledger.key_journaled
+        }
 
     def crash(self) -> None:
         if self.process is None:
