@@ -77,15 +77,10 @@ class LedgerEndFinder:
         if found.value.state is MetadataState.OPEN:
             in_recovery = found.value.with_state(MetadataState.IN_RECOVERY)
             found = await self._client.metadata.ledgers.write(ledger_id, in_recovery, found.version)
-        return found, await self.examine(ledger_id, found.value, registered, fence=True)
+        return found, await self.examine(ledger_id, found.value, registered)
 
     async def examine(
-        self,
-        ledger_id: LedgerId,
-        metadata: LedgerMetadata,
-        registered: Collection[BookieId],
-        *,
-        fence: bool = False,
+        self, ledger_id: LedgerId, metadata: LedgerMetadata, registered: Collection[BookieId]
     ) -> LedgerEnd:
         """Find the end on the registered bookies `registered`. Raises BookKeeperError if one does not
         respond."""
@@ -95,7 +90,7 @@ class LedgerEndFinder:
         for index, bookie_id in enumerate(segment.ensemble):
             if bookie_id in registered:
                 with suppress(*_UNDECIDED):
-                    its_lac, its_last = await self._last_entry(ledger_id, metadata, bookie_id, fence=fence)
+                    its_lac, its_last = await self._last_entry(ledger_id, metadata, bookie_id)
                     lac, stored_until = max(lac, its_lac), max(stored_until, its_last)
                     deciding.append(BookieIndex(index))
         last, first_unreadable, intact = await self._tail(ledger_id, metadata, registered, lac, stored_until)
@@ -139,13 +134,13 @@ class LedgerEndFinder:
         return None
 
     async def _last_entry(
-        self, ledger_id: LedgerId, metadata: LedgerMetadata, bookie_id: BookieId, *, fence: bool
+        self, ledger_id: LedgerId, metadata: LedgerMetadata, bookie_id: BookieId
     ) -> tuple[int, int]:
         """Return the LAC and the last entry of one bookie; -1 if it has none or they are corrupt."""
         digester, channel = Digester.of(metadata), self._client.pool.channel(bookie_id, recovery=True)
         lac = last = -1
         with suppress(DigestMatchError, *NEGATIVE):
-            body = await channel.read_last(ledger_id, fence_key=digester.master_key if fence else None)
+            body = await channel.read_last(ledger_id, fence_key=_fence_key(metadata))
             header = digester.open_last_entry(body, ledger_id)
             lac, last = header.lac, header.entry_id
         with suppress(DigestMatchError, *NEGATIVE, *_UNDECIDED):  # readers also believe an explicit LAC
@@ -209,8 +204,7 @@ class LedgerEndFinder:
     ) -> bool:
         """Whether a recovery gets past this entry: enough bookies deny it, or a writer has just added it."""
         schedule, denials = RoundRobinSchedule.of(metadata), 0
-        # Only a fencing read reveals a possible leftover, and it must not stop a writer.
-        key = Digester.of(metadata).master_key if metadata.state is MetadataState.IN_RECOVERY else None
+        key = _fence_key(metadata)
         for index in schedule.write_set(entry_id):
             if (bookie_id := metadata.last_segment.ensemble[index]) in registered:
                 try:
@@ -224,3 +218,11 @@ class LedgerEndFinder:
                 except (DigestMatchError, *_UNDECIDED) as error:
                     log.debug("ledger %d: %s", ledger_id, error)
         return denials >= schedule.entry_coverage
+
+
+def _fence_key(metadata: LedgerMetadata) -> bytes | None:
+    """Return the key for fencing reads once a recovery has begun, because they must not stop a writer.
+
+    Only a fencing read reveals a possible leftover, or a replica that its bookie has released.
+    """
+    return Digester.of(metadata).master_key if metadata.state is MetadataState.IN_RECOVERY else None

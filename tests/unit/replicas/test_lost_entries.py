@@ -19,6 +19,7 @@ from bkctl.errors import (
     DataUnknownError,
     DigestMatchError,
     EntryGivenUpError,
+    LedgerRecoveryError,
     MetadataVersionError,
     NoSuchEntryError,
     ReadError,
@@ -47,7 +48,7 @@ from tests.unit.autorecovery.helpers import (
     relocation,
     unregister_bookie,
 )
-from tests.unit.client.fake_cluster import FakeCluster, payloads
+from tests.unit.client.fake_cluster import FakeChannel, FakeCluster, payloads
 
 pytestmark = pytest.mark.instant
 
@@ -470,6 +471,24 @@ async def test_the_end_is_never_before_a_known_lac(told_by: str) -> None:
         await it.accept()
         metadata = await it.now()
         assert (metadata.last_entry_id, list(LossRecord.of(metadata).entries)) == (30, list(range(20, 31)))
+
+
+async def test_an_end_is_unknown_if_a_bookie_admits_that_only_to_a_recovery(monkeypatch) -> None:
+    read_last = FakeChannel.read_last
+
+    async def unknown_if_absent(channel, ledger_id, *, fence_key=None, identity=None):
+        if fence_key is not None and not channel._bookie.ledgers.get(ledger_id):
+            raise DataUnknownError("the replica was released")
+        return await read_last(channel, ledger_id, fence_key=fence_key)
+
+    async with scene((3, 2, 2), 1, closed=False) as it:
+        it.stored(it.ensemble[1]).clear()
+        monkeypatch.setattr(FakeChannel, "read_last", unknown_if_absent)
+        with pytest.raises(LedgerRecoveryError):
+            await it.client.recover_ledger(it.ledger_id)
+        await it.accept()
+        metadata = await it.now()
+        assert (metadata.closed, metadata.last_entry_id) == (True, 0)
 
 
 async def test_a_corrupt_entry_that_blocks_a_recovery_can_be_given_up() -> None:
