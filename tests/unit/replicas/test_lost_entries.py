@@ -19,7 +19,6 @@ from bkctl.errors import (
     DataUnknownError,
     DigestMatchError,
     EntryGivenUpError,
-    LedgerRecoveryError,
     MetadataVersionError,
     NoSuchEntryError,
     ReadError,
@@ -484,7 +483,7 @@ async def test_an_end_is_unknown_if_a_bookie_admits_that_only_to_a_recovery(monk
     async with scene((3, 2, 2), 1, closed=False) as it:
         it.stored(it.ensemble[1]).clear()
         monkeypatch.setattr(FakeChannel, "read_last", unknown_if_absent)
-        with pytest.raises(LedgerRecoveryError):
+        with pytest.raises(DataUnknownError):
             await it.client.recover_ledger(it.ledger_id)
         await it.accept()
         metadata = await it.now()
