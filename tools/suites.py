@@ -20,13 +20,14 @@ from tests.support.sources import digest_of
 from tools.install import describe, provide
 from tools.prerequisites import NEEDS
 
-# The targets of one stage run concurrently, because none of them keeps all CPUs busy. Those of the last stage
-# run at a low priority, so the others would starve them.
+# The targets of one stage run concurrently, because none of them keeps more than one CPU busy. The upgrade
+# test runs at a low priority, so the first stage would starve it.
 CI_STAGES = [
     ["lint", "docs", "test-sanitizers", "lowest-short"],
     ["test"],
     ["test-system"],
-    ["test-upgrade", "test-selection"],
+    ["test-upgrade"],
+    ["test-selection"],
 ]
 
 # In this user namespace, root keeps its own files, but has another id and no privileges.
