@@ -19,18 +19,16 @@ Source: upstream LedgerFragmentReplicator.
 
 import asyncio
 import logging
-from collections.abc import Callable
 from dataclasses import replace
-from functools import partial
-from itertools import islice
 from typing import NamedTuple
 
 from bkctl.autorecovery.auditor.bookie_check import BookieCheck
 from bkctl.autorecovery.statistics import WorkerStatistics
+from bkctl.autorecovery.worker.fragment_copy import FragmentCopy, TargetRejectedError
 from bkctl.autorecovery.worker.throttle import ReplicationThrottle
 from bkctl.client.bookkeeper import BookKeeper
 from bkctl.client.ensemble.bookie_watcher import BookieWatcher
-from bkctl.client.repair.entry_copier import EntryCopier, Salvage
+from bkctl.client.repair.entry_copier import EntryCopier
 from bkctl.errors import (
     BookieHandleNotAvailableError,
     BookKeeperError,
@@ -54,12 +52,9 @@ from bkctl.replicas.fragments import (
     with_replacement_in,
 )
 from bkctl.replicas.sources import SegmentReader
-from bkctl.runtime.tasks import for_each
 from bkctl.runtime.timestamps import now_ms
-from bkctl.types import BookieId, EntryId, LedgerId, LedgerMetadata, Versioned
+from bkctl.types import BookieId, LedgerId, LedgerMetadata, Versioned
 
-_BATCHES_AT_ONCE = 8  # for one fragment
-_READS_MAX, _READ_AGAIN_S = 3, 1.0  # for an entry, while a source does not respond
 _VERIFICATIONS_MAX = 20  # of one target; each concurrent change of the metadata costs one
 _BLOCKED_MAX = 10_000  # fragments that are remembered
 _REJECTION_PAUSES_S = (1.0, 4.0)  # between the attempts to give a bookie its missing entries
@@ -154,7 +149,7 @@ class FragmentReplicator:
                 if blocked := unreadable - LossRecord.of(metadata).entries:
                     raise await self._unreadable(ledger_id, metadata, fragment, blocked)
                 return
-            except _TargetRejectedError as error:
+            except TargetRejectedError as error:
                 if not metadata.closed and fragment.segment == metadata.last_segment:
                     raise OpenFragmentRejectedError(str(error)) from None
             fragment = fragment.as_gone()
@@ -173,8 +168,8 @@ class FragmentReplicator:
         probe = replace(fragment, gaps=tuple(Gap(end, end, 1) for end in ends))
         try:
             await self._copy_back(ledger_id, metadata, probe)
-        except (_TargetRejectedError, BookKeeperError) as error:
-            return isinstance(error, _TargetRejectedError)
+        except (TargetRejectedError, BookKeeperError) as error:
+            return isinstance(error, TargetRejectedError)
         return False
 
     async def _copy_back(
@@ -186,7 +181,7 @@ class FragmentReplicator:
         while True:
             try:
                 return await self._copy(ledger_id, metadata, fragment, bookie_id)
-            except _TargetRejectedError as error:
+            except TargetRejectedError as error:
                 if isinstance(error.reason, BookieHandleNotAvailableError):  # the auditor handles an absence
                     raise error.reason from None
                 if isinstance(error.reason, WriteOnReadOnlyBookieError):
@@ -322,7 +317,7 @@ class FragmentReplicator:
         while (target := fragment.to or await self.replacement(metadata, fragment)) not in refused:
             try:
                 return target, await self._copy(ledger_id, metadata, fragment, target, excused)
-            except _TargetRejectedError as error:
+            except TargetRejectedError as error:
                 refused[target] = error.reason
                 self._client.chooser.report_failure(target)  # so it is the last choice, for other ledgers too
         raise refused[target]
@@ -335,70 +330,7 @@ class FragmentReplicator:
         target: BookieId,
         excused: EntrySet | None = None,
     ) -> EntrySet:
-        """Sync the fragment's readable entries on `target`, and return the unreadable ones.
-
-        With `excused`, ranges that cannot move because other entries have no source are not copied. Raises
-        _TargetRejectedError, or ReadError if a source does not respond.
-        """
-        sources, entries = await self._sources(ledger_id, metadata, fragment, target), fragment.entries
-        unreadable = sources.unavailable(entries)
-        if excused is not None:
-            entries -= EntrySet.of_ranges(entries.step, (unreadable - excused).spans())
-        missing = iter(entries - unreadable) if unreadable else fragment.entry_ids()
-
-        async def copy_batch(batch: list[EntryId]) -> None:
-            nonlocal unreadable
-            while batch:
-                salvage = await self._copy_some(sources, target, batch)
-                if salvage.corrupt or salvage.absent:
-                    unreadable |= EntrySet.of_ids(entries.step, salvage.corrupt + salvage.absent)
-                decided = salvage.decided
-                batch = [entry_id for entry_id in batch if entry_id not in decided]
-
-        batches = iter(lambda: list(islice(missing, sources.batch_entries)), [])  # their size adapts
-        await for_each(copy_batch, batches, min(_BATCHES_AT_ONCE, entries.count // sources.batch_entries + 1))
-        return unreadable
-
-    async def _copy_some(self, sources: SegmentReader, target: BookieId, entry_ids: list[EntryId]) -> Salvage:
-        """Copy some of the entries, or find them unreadable, including the first one. Raises as `_copy`."""
-        for attempt in range(_READS_MAX):
-            if attempt:
-                await asyncio.sleep(_READ_AGAIN_S)
-            failed: set[BookieId] = set()
-            expected_bytes = len(entry_ids) * sources.entry_bytes
-            async with self._throttle.batch(target, expected_bytes, sources.batch_bytes_max) as batch:
-                salvage = await self.statistics.measure_read(sources.read(entry_ids, failed))
-                if salvage is None:
-                    continue
-                if salvage.found:
-                    await self._throttle.take(sum(map(len, salvage.found.values())))
-                    batch.sent()
-                    await self._store(sources, target, salvage.found, batch.stored)
-                return salvage
-        self.statistics.unreadable_entries += 1
-        raise sources.no_replica(entry_ids[0], failed)
-
-    async def _store(
-        self,
-        sources: SegmentReader,
-        target: BookieId,
-        copies: dict[EntryId, bytes],
-        stored: Callable[[set[EntryId]], None],
-    ) -> None:
-        """Write the entries to `target`. Raises _TargetRejectedError unless all of them are synced."""
-        try:
-            key = sources.digester.master_key
-            store = partial(self._copier.store, target, sources.ledger_id, key, copies, stored)
-            rejection = await self.statistics.measure_write(copies, store)
-        except BookKeeperError as error:
-            rejection = error
-        if rejection is not None:
-            raise _TargetRejectedError(rejection)
-
-
-class _TargetRejectedError(Exception):
-    """The bookie that was to receive replicas rejected them."""
-
-    def __init__(self, reason: BookKeeperError) -> None:
-        super().__init__(str(reason))
-        self.reason = reason
+        """Copy the fragment to `target`, as `FragmentCopy.run` describes."""
+        sources = await self._sources(ledger_id, metadata, fragment, target)
+        copy = FragmentCopy(sources, target, self._copier, self._throttle, self.statistics)
+        return await copy.run(fragment, excused)
