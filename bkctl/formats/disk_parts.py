@@ -1,13 +1,22 @@
-"""The parts into which a bookie divides each file system, in its gRPC messages and its metrics.
+"""What a bookie reports about its space: the parts of each file system, and what it still accepts.
 
 Field names are JSON keys and part of the recording format, so they must not change.
 """
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
+
+from bkctl.errors import CorruptDataError
 
 PARTS = ("live", "garbage", "moved", "retained", "journal", "index", "other", "free")
 """They add up to its size. Each has a field `NAME_bytes`."""
+
+DEFAULT_THRESHOLD_RATIO = 0.95  # of diskUsageThreshold
+CLIENT_SHARE = 1 / 19
+"""The share of the space below the threshold that copies leave to clients. By default, they stop at 90 %."""
+
+_ASSUMED_RESERVE_BYTES = 160 << 20  # covers the default reserves of a ledger directory and a journal
+_TRUSTED_SHARE = 0.9  # of an estimate, which knows neither uneven directories nor unflushed entries
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,3 +62,70 @@ class DiskUse:
     obstacle: str | None = None
     obstacle_text: str | None = None
     sufficient_settings: Mapping[str, str] = field(default_factory=dict)
+
+
+@dataclass(frozen=True, slots=True)
+class Capacity:
+    """What a bookie still accepts, in bytes on disk, which include the headers and the index of entries.
+
+    Attributes:
+        total_bytes: The size of the ledger directories in service, counting each pool of space once.
+        free_bytes: Their free space at the last disk check.
+        usable_bytes: What clients can add before the bookie becomes read-only, if no garbage is freed and
+            the entries spread evenly over its directories.
+        pool_copy_bytes: What copies of replicas may take from each pool. This leaves room for clients.
+        directory_pools: The position in `pool_copy_bytes` for each ledger directory.
+        reclaimable_bytes: What garbage collection can add to `usable_bytes`.
+        reclaimable_copy_bytes: What it can add to `copy_bytes`.
+        garbage_bytes: What it can add to `free_bytes`.
+        threshold_ratio: The bookie's diskUsageThreshold.
+        is_estimate: Whether the bookie has reported only its total and free bytes.
+    """
+
+    total_bytes: int
+    free_bytes: int
+    usable_bytes: int
+    pool_copy_bytes: tuple[int, ...] = (0,)
+    directory_pools: tuple[int, ...] = (0,)
+    reclaimable_bytes: int = 0
+    reclaimable_copy_bytes: int = 0
+    garbage_bytes: int = 0
+    threshold_ratio: float = DEFAULT_THRESHOLD_RATIO
+    is_estimate: bool = False
+
+    def __post_init__(self) -> None:
+        pools = range(len(self.pool_copy_bytes))
+        if not self.directory_pools or any(pool not in pools for pool in self.directory_pools):
+            raise CorruptDataError("the reported capacity does not give each directory a pool of space")
+        if not 0 <= self.threshold_ratio <= 1:
+            raise CorruptDataError(f"the reported disk threshold {self.threshold_ratio} is not from 0 to 1")
+
+    @property
+    def copy_bytes(self) -> int:
+        """What copies may take from all pools together."""
+        return sum(self.pool_copy_bytes)
+
+    def copy_bytes_for(self, ledger_id: int) -> int:
+        """Return what a copy of this ledger may take. Its id determines its directory."""
+        return self.pool_copy_bytes[self._pool_of(ledger_id)]
+
+    def after_copy(self, ledger_id: int, size_bytes: int) -> "Capacity":
+        """Return this capacity with less room for further copies. The other figures are unchanged."""
+        left = [*self.pool_copy_bytes]
+        left[self._pool_of(ledger_id)] = max(0, self.copy_bytes_for(ledger_id) - size_bytes)
+        return replace(self, pool_copy_bytes=tuple(left))
+
+    def _pool_of(self, ledger_id: int) -> int:
+        return self.directory_pools[ledger_id % len(self.directory_pools)]
+
+
+def estimate_capacity(total_bytes: int, free_bytes: int, *, is_writable: bool = True) -> Capacity:
+    """Return a cautious capacity for Apache BookKeeper or an earlier release, assuming default settings."""
+    reserve_bytes = min(_ASSUMED_RESERVE_BYTES, total_bytes / 2)
+    floor_bytes = max((1 - DEFAULT_THRESHOLD_RATIO) * total_bytes, reserve_bytes)
+    room_bytes = min(free_bytes, total_bytes) - floor_bytes if is_writable else 0
+    usable_bytes, copy_bytes = (
+        max(0, round(_TRUSTED_SHARE * (room_bytes - kept_bytes)))
+        for kept_bytes in (0, CLIENT_SHARE * max(0, total_bytes - floor_bytes))
+    )
+    return Capacity(total_bytes, free_bytes, usable_bytes, (copy_bytes,), is_estimate=True)

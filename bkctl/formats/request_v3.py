@@ -11,6 +11,7 @@ from typing import Any, TypeVar
 from google.protobuf.message import DecodeError
 
 from bkctl.errors import CorruptDataError
+from bkctl.formats.disk_parts import Capacity, estimate_capacity
 from bkctl.formats.frame import pack_frame
 from bkctl.formats.pb import wire_pb2 as pb
 from bkctl.formats.result_code import ResultCode
@@ -224,3 +225,35 @@ def encode_deferred_add(txn_id: int, ledger_id: int, entry_id: int, master_key: 
     add.body = body
     add.writeFlags = DEFERRED_SYNC
     return encode(request)
+
+
+def capacity_message(capacity: Capacity) -> pb.BookieCapacity:
+    """Return the figures for which Apache BookKeeper's response has no fields."""
+    return pb.BookieCapacity(
+        usableBytes=capacity.usable_bytes,
+        poolCopyBytes=capacity.pool_copy_bytes,
+        directoryPools=capacity.directory_pools,
+        reclaimableBytes=capacity.reclaimable_bytes,
+        reclaimableCopyBytes=capacity.reclaimable_copy_bytes,
+        garbageBytes=capacity.garbage_bytes,
+        thresholdRatio=capacity.threshold_ratio,
+    )
+
+
+def read_capacity(response: pb.Response) -> Capacity:
+    """Return the capacity in a response, or an estimate if it has none. Raises CorruptDataError."""
+    info = response.getBookieInfoResponse
+    if not info.HasField("capacity"):
+        return estimate_capacity(info.totalDiskCapacity, info.freeDiskSpace)
+    message = info.capacity
+    return Capacity(
+        info.totalDiskCapacity,
+        info.freeDiskSpace,
+        message.usableBytes,
+        tuple(message.poolCopyBytes),
+        tuple(message.directoryPools),
+        message.reclaimableBytes,
+        message.reclaimableCopyBytes,
+        message.garbageBytes,
+        message.thresholdRatio,
+    )

@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from typing import Generic, TypeVar
 
 from bkctl.errors import ConnectionFault
-from bkctl.formats.disk_parts import DiskUse
+from bkctl.formats.disk_parts import Capacity, DiskUse, estimate_capacity
 from bkctl.formats.events import Event as Event
 from bkctl.formats.events import Severity as Severity
 from bkctl.formats.scrub import ScrubStatus
@@ -128,10 +128,11 @@ class Endpoint:
 
 @dataclass(frozen=True, slots=True)
 class Space:
-    """The combined disk space of a bookie's ledger directories."""
+    """The combined disk space of a bookie's ledger directories. Use `reported` through `Bookie.capacity`."""
 
     total_bytes: int
     free_bytes: int
+    reported: Capacity | None = None
 
     @property
     def used_ratio(self) -> float:
@@ -415,6 +416,16 @@ class Bookie:
         """The bookie's software version, or None if it is unknown."""
         statistics = self.statistics.value
         return (None if statistics is None else statistics.version) or self.properties.get("version")
+
+    @property
+    def capacity(self) -> Capacity | None:
+        """What the bookie still accepts, by its own report or else by an estimate."""
+        if (space := self.space.value) is None:
+            return None
+        is_writable = self.state == "rw"
+        return space.reported or estimate_capacity(
+            space.total_bytes, space.free_bytes, is_writable=is_writable
+        )
 
     @property
     def condition(self) -> str:

@@ -22,6 +22,7 @@ from bkctl.formats.request_v3 import (
     encode,
     encode_deferred_add,
     new_request,
+    read_capacity,
     status_of,
 )
 from bkctl.formats.result_code import ResultCode, error_from_status, explain_unauthenticated
@@ -155,6 +156,14 @@ class ClientConnectionV3:
         txn_id = self._expect(pb.GET_BOOKIE_INFO, -1, -1, _read_disk_bytes)
         request = new_request(pb.GET_BOOKIE_INFO, txn_id)
         request.getBookieInfoRequest.requested = TOTAL_DISK_CAPACITY | FREE_DISK_SPACE
+        return txn_id, encode(request)
+
+    def capacity(self) -> tuple[int, bytes]:
+        """Ask what the bookie still accepts. The response is a `Capacity`."""
+        txn_id = self._expect(pb.GET_BOOKIE_INFO, -1, -1, read_capacity)
+        request = new_request(pb.GET_BOOKIE_INFO, txn_id)
+        request.getBookieInfoRequest.requested = TOTAL_DISK_CAPACITY | FREE_DISK_SPACE
+        request.getBookieInfoRequest.capacity = True
         return txn_id, encode(request)
 
     def forget(self, request_id: int) -> None:

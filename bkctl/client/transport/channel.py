@@ -38,6 +38,7 @@ from bkctl.wire.client_connection import ClientConnectionV2
 from bkctl.wire.events import AddRejected, AddRunsStored, AddsStored, IdState, LongPollResponse
 
 if TYPE_CHECKING:  # the import takes 30 ms, so it is deferred until a v3 connection opens
+    from bkctl.formats.disk_parts import Capacity
     from bkctl.wire.client_connection_v3 import ClientConnectionV3
 
 
@@ -372,6 +373,11 @@ class BookieChannel:
             tuple[int, int],
             await self._read(self._request, Release.LACS, lambda machine: machine.bookie_info()),
         )
+
+    async def capacity(self) -> "Capacity":
+        """Return what the bookie still accepts. An estimate does not show whether it is read-only."""
+        response = await self._read(self._request, Release.LACS, lambda machine: machine.capacity())
+        return cast("Capacity", response)
 
     def _request(self, release: Release, request: Request, waits_ms: int = 0) -> Awaitable[Any]:
         return self._capabilities.send(release, request, waits_ms + self._read_timeout_ms)

@@ -1,7 +1,8 @@
+from google.protobuf.internal import containers as _containers
 from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
-from collections.abc import Mapping as _Mapping
+from collections.abc import Iterable as _Iterable, Mapping as _Mapping
 from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 
 DESCRIPTOR: _descriptor.FileDescriptor
@@ -182,12 +183,14 @@ class ReadLacRequest(_message.Message):
     def __init__(self, ledgerId: _Optional[int] = ..., reuse: _Optional[_Union[ReadLacRequest.Reuse, str]] = ...) -> None: ...
 
 class GetBookieInfoRequest(_message.Message):
-    __slots__ = ("requested", "identity")
+    __slots__ = ("requested", "identity", "capacity")
     REQUESTED_FIELD_NUMBER: _ClassVar[int]
     IDENTITY_FIELD_NUMBER: _ClassVar[int]
+    CAPACITY_FIELD_NUMBER: _ClassVar[int]
     requested: int
     identity: BookieIdentity
-    def __init__(self, requested: _Optional[int] = ..., identity: _Optional[_Union[BookieIdentity, _Mapping]] = ...) -> None: ...
+    capacity: bool
+    def __init__(self, requested: _Optional[int] = ..., identity: _Optional[_Union[BookieIdentity, _Mapping]] = ..., capacity: _Optional[bool] = ...) -> None: ...
 
 class BookieIdentity(_message.Message):
     __slots__ = ("bookieId", "instanceId")
@@ -290,16 +293,36 @@ class ReadLacResponse(_message.Message):
     def __init__(self, status: _Optional[_Union[StatusCode, str]] = ..., ledgerId: _Optional[int] = ..., lacBody: _Optional[bytes] = ..., lastEntryBody: _Optional[bytes] = ..., idState: _Optional[int] = ...) -> None: ...
 
 class GetBookieInfoResponse(_message.Message):
-    __slots__ = ("status", "totalDiskCapacity", "freeDiskSpace", "identity")
+    __slots__ = ("status", "totalDiskCapacity", "freeDiskSpace", "identity", "capacity")
     STATUS_FIELD_NUMBER: _ClassVar[int]
     TOTALDISKCAPACITY_FIELD_NUMBER: _ClassVar[int]
     FREEDISKSPACE_FIELD_NUMBER: _ClassVar[int]
     IDENTITY_FIELD_NUMBER: _ClassVar[int]
+    CAPACITY_FIELD_NUMBER: _ClassVar[int]
     status: StatusCode
     totalDiskCapacity: int
     freeDiskSpace: int
     identity: BookieIdentity
-    def __init__(self, status: _Optional[_Union[StatusCode, str]] = ..., totalDiskCapacity: _Optional[int] = ..., freeDiskSpace: _Optional[int] = ..., identity: _Optional[_Union[BookieIdentity, _Mapping]] = ...) -> None: ...
+    capacity: BookieCapacity
+    def __init__(self, status: _Optional[_Union[StatusCode, str]] = ..., totalDiskCapacity: _Optional[int] = ..., freeDiskSpace: _Optional[int] = ..., identity: _Optional[_Union[BookieIdentity, _Mapping]] = ..., capacity: _Optional[_Union[BookieCapacity, _Mapping]] = ...) -> None: ...
+
+class BookieCapacity(_message.Message):
+    __slots__ = ("usableBytes", "poolCopyBytes", "directoryPools", "reclaimableBytes", "reclaimableCopyBytes", "garbageBytes", "thresholdRatio")
+    USABLEBYTES_FIELD_NUMBER: _ClassVar[int]
+    POOLCOPYBYTES_FIELD_NUMBER: _ClassVar[int]
+    DIRECTORYPOOLS_FIELD_NUMBER: _ClassVar[int]
+    RECLAIMABLEBYTES_FIELD_NUMBER: _ClassVar[int]
+    RECLAIMABLECOPYBYTES_FIELD_NUMBER: _ClassVar[int]
+    GARBAGEBYTES_FIELD_NUMBER: _ClassVar[int]
+    THRESHOLDRATIO_FIELD_NUMBER: _ClassVar[int]
+    usableBytes: int
+    poolCopyBytes: _containers.RepeatedScalarFieldContainer[int]
+    directoryPools: _containers.RepeatedScalarFieldContainer[int]
+    reclaimableBytes: int
+    reclaimableCopyBytes: int
+    garbageBytes: int
+    thresholdRatio: float
+    def __init__(self, usableBytes: _Optional[int] = ..., poolCopyBytes: _Optional[_Iterable[int]] = ..., directoryPools: _Optional[_Iterable[int]] = ..., reclaimableBytes: _Optional[int] = ..., reclaimableCopyBytes: _Optional[int] = ..., garbageBytes: _Optional[int] = ..., thresholdRatio: _Optional[float] = ...) -> None: ...
 
 class StartTLSResponse(_message.Message):
     __slots__ = ()

@@ -155,7 +155,8 @@ class LiveSource:
         return Member(bookie_id, state, endpoints, dict(info.properties), has_cookie)
 
     async def space(self, bookie_id: BookieId) -> Space:
-        return Space(*await self._pool.channel(bookie_id).bookie_info())
+        capacity = await self._pool.channel(bookie_id).capacity()
+        return Space(capacity.total_bytes, capacity.free_bytes, None if capacity.is_estimate else capacity)
 
     async def statistics(self, member: Member) -> BookieStatistics | None:
         info = self._infos.get(member.bookie_id)
