@@ -19,6 +19,7 @@ from bkctl.config import fields as config_fields
 from bkctl.config import file as config_file
 from bkctl.config import migration, system_properties, upstream_keys
 from bkctl.config.daily_window import DailyWindow
+from bkctl.config.fields import Auto, is_auto, nominal
 from bkctl.config.fields import setting as _setting
 from bkctl.config.file import ALIASES, ConfigValues
 from bkctl.config.likely_mistakes import store_warnings, value_warnings
@@ -95,17 +96,17 @@ class BookieSettings(SecuritySettings):
     """The total of the [memory budget](../admin/sizing.md#memory) in bytes. 0: the container's limit, or a
     share of the machine.
     """
-    queued_add_bytes_max: int = _setting("bkctl.queuedAddBytesMax", 64 * MIB, low=MIB)
+    queued_add_bytes_max: int | Auto[int] = _setting("bkctl.queuedAddBytesMax", Auto(64 * MIB), low=MIB)
     """The bytes of adds that may wait for a journal. Above this, the bookie stops reading from clients.
-    Unless this is set, a small memory budget lowers it.
+    `auto`: 64 MiB, or less with a small memory budget.
     """
     connections_max: int = _setting("bkctl.connectionsMax", 10_000, low=1)
     """The maximum number of connections. Further ones are closed, as are those that would use the last
     quarter of the file descriptors.
     """
-    held_bytes_max: int = _setting("bkctl.heldBytesMax", 256 * MIB, low=16 * MIB)
+    held_bytes_max: int | Auto[int] = _setting("bkctl.heldBytesMax", Auto(256 * MIB), low=16 * MIB)
     """The memory in bytes for all connections together; at least four times `nettyMaxFrameSizeBytes`.
-    Unless this is set, a small memory budget lowers it.
+    `auto`: 256 MiB, or less with a small memory budget.
     """
     held_bytes_max_each: int = _setting("bkctl.heldBytesMaxPerConnection", 12 * MIB, low=MIB)
     """The memory in bytes for one connection. One request and one response are always allowed."""
@@ -180,13 +181,13 @@ class BookieSettings(SecuritySettings):
     return "unknown" until those are restored from other bookies.
     """
 
-    write_cache_mib: int = _setting("dbStorage_writeCacheMaxSizeMb", 2 * _ARENA_MIB, low=4)
-    """The write cache in MiB, for all ledger directories together. Unless this is set, it is 24 per
-    directory, and grows within the [memory budget](../admin/sizing.md#memory) while a disk is behind.
+    write_cache_mib: int | Auto[int] = _setting("dbStorage_writeCacheMaxSizeMb", Auto(2 * _ARENA_MIB), low=4)
+    """The write cache in MiB, for all ledger directories together. `auto`: 24 per
+    directory, which grows within the [memory budget](../admin/sizing.md#memory) while a disk is behind.
     """
-    read_cache_mib: int = _setting("dbStorage_readAheadCacheMaxSizeMb", 64, low=1)
-    """The read cache in MiB, for all ledger directories together. Unless this is set, a small memory budget
-    lowers it.
+    read_cache_mib: int | Auto[int] = _setting("dbStorage_readAheadCacheMaxSizeMb", Auto(64), low=1)
+    """The read cache in MiB, for all ledger directories together. `auto`: 64, or less with a small memory
+    budget.
 
     Each MiB holds at most 2,048 entries, and the locations of about 6,900 consecutive entries.
     """
@@ -271,44 +272,49 @@ class BookieSettings(SecuritySettings):
     """A ledger directory with fewer free bytes is full. -1: its share of the write cache plus 64 MiB."""
     index_room_bytes: int = _setting("minUsableSizeForIndexFileCreation", 100 * MIB, low=0)
     """The free bytes that a separate index directory keeps in reserve."""
-    high_priority_bytes_min: int = _setting("minUsableSizeForHighPriorityWrites", 1 << 30, low=0)
-    """A full directory with more free bytes than this still accepts recovery adds. If it is not set, it is at
+    high_priority_bytes_min: int | Auto[int] = _setting(
+        "minUsableSizeForHighPriorityWrites", Auto(1 << 30), low=0
+    )
+    """A full directory with more free bytes than this still accepts recovery adds. `auto`: 1 GiB, but at
     most half of the space that `diskUsageThreshold` leaves free. Below it, a recovery add succeeds only if
     the bookie already stores its entry.
     """
 
-    gc_wait_ms: int = _setting("gcWaitTime", 600_000, low=1)
-    """The interval in ms between garbage collections. Unless this key is set, it shortens
-    [as a disk fills up](../internals/storage.md#what-is-reclaimed-when). A value below the default also
+    gc_wait_ms: int | Auto[int] = _setting("gcWaitTime", Auto(600_000), low=1)
+    """The interval in ms between garbage collections. `auto`: 10 minutes, and less
+    [as a disk fills up](../internals/storage.md#what-is-reclaimed-when). A value below 10 minutes also
     shortens [the time for `undo`](../admin/backup.md#how-long-undo-works).
     """
     gc_metadata_reads_per_s: int = _setting("gcMetadataOpRateLimit", 1000, low=1)
     """The maximum number of metadata reads per second by the garbage collector and by the startup scan."""
-    gc_over_replicated_wait_ms: int = _setting("gcOverreplicatedLedgerWaitTime", 86_400_000)
+    gc_over_replicated_wait_ms: int | Auto[int] = _setting("gcOverreplicatedLedgerWaitTime", Auto(86_400_000))
     """The interval in ms between deletions of over-replicated ledgers, whose metadata no longer includes this
-    bookie. 0 or less: never. Unless this key is set, it shortens as a disk fills up.
+    bookie. 0 or less: never. `auto`: one day, and less as a disk fills up.
     """
     gc_over_replicated_at_once: int = _setting("gcOverreplicatedLedgerMaxConcurrentRequests", 1000, low=1)
     """The maximum number of concurrent metadata reads by the garbage collector."""
     oxia_delete_ledgers: bool = _setting("bkctl.oxiaDeleteLedgers", True)
     """Delete the entries of unused ledgers if the metadata is in Oxia. `false`: never free their space."""
-    gc_forced_when_full: bool = _setting("isForceGCAllowWhenNoSpace", False)
-    """If this key is set to `false`, major compactions pause above `diskUsageWarnThreshold`, and minor ones
+    gc_forced_when_full: bool | Auto[bool] = _setting("isForceGCAllowWhenNoSpace", Auto(False))
+    """`false`: major compactions pause above `diskUsageWarnThreshold`, and minor ones
     above `diskUsageThreshold`. `true`: above the former, ignore `gcWaitTime` and the compaction intervals.
+    `auto`: compactions continue as long as their output fits, and fixed intervals apply.
     """
     minor_compaction_ratio: float = _setting("minorCompactionThreshold", 0.2, high=1)
     """Minor compactions rewrite entry logs with a smaller fraction of live data. 0 or less disables them."""
-    minor_compaction_interval_s: int = _setting("minorCompactionInterval", 3600)
-    """The interval in seconds between minor compactions, at least `gcWaitTime`. 0 or less disables them."""
+    minor_compaction_interval_s: int | Auto[int] = _setting("minorCompactionInterval", Auto(3600))
+    """The interval in seconds between minor compactions, at least `gcWaitTime`. 0 or less disables them.
+    `auto`: one hour, and at once on a filling disk.
+    """
     minor_compaction_ms_max: int = _setting("minorCompactionMaxTimeMillis", -1)
     """The maximum duration of a minor compaction in ms. -1: unlimited."""
-    major_compaction_ratio: float = _setting("majorCompactionThreshold", 0.8, high=1)
-    """The threshold for major compactions, which must be above `minorCompactionThreshold`. Unless this key is
-    set, it rises to 0.95 as a disk fills up.
+    major_compaction_ratio: float | Auto[float] = _setting("majorCompactionThreshold", Auto(0.8), high=1)
+    """The threshold for major compactions, which must be above `minorCompactionThreshold`. `auto`: 0.8,
+    which rises to 0.95 as a disk fills up.
     """
-    major_compaction_interval_s: int = _setting("majorCompactionInterval", 86_400)
+    major_compaction_interval_s: int | Auto[int] = _setting("majorCompactionInterval", Auto(86_400))
     """The interval in seconds between major compactions, which must be above `minorCompactionInterval`.
-    Unless this key or the next is set, a filling disk is compacted at once.
+    `auto`: one day, and at once on a filling disk, unless the next key limits their duration.
     """
     major_compaction_ms_max: int = _setting("majorCompactionMaxTimeMillis", -1)
     """The maximum duration of a major compaction in ms. -1: unlimited."""
@@ -316,8 +322,8 @@ class BookieSettings(SecuritySettings):
     """Allow `bkctl gc run` to compact even if periodic compactions are disabled."""
     compaction_of_small_logs: bool = _setting("useTargetEntryLogSizeForGc", False)
     """Also merge small entry logs, by computing their usage as a fraction of `logSizeLimit`."""
-    compaction_rate: int = _setting("compactionRate", 1000, low=1)
-    """The number of entries per second that a compaction copies. It applies only if this key is set.
+    compaction_rate: int | Auto[int] = _setting("compactionRate", Auto(1000), low=1)
+    """The number of entries per second that a compaction copies. `auto`: no limit.
     In any case, a compaction yields to clients, but less so as its disk fills.
     """
     compaction_entries_per_s: int = _setting("compactionRateByEntries", 0, low=0)
@@ -326,9 +332,9 @@ class BookieSettings(SecuritySettings):
     """The bytes per second that a compaction copies, with `isThrottleByBytes`."""
     compaction_by_bytes: bool = _setting("isThrottleByBytes", False)
     """Throttle compactions by bytes instead of by entries."""
-    index_compaction_interval_s: int = _setting("entryLocationCompactionInterval", -1)
+    index_compaction_interval_s: int | Auto[int] = _setting("entryLocationCompactionInterval", Auto(-1))
     """The interval in seconds between index compactions, at least `gcWaitTime`. 0 or less:
-    RocksDB decides. Unless this is set, an index is compacted soon after ledgers are deleted.
+    RocksDB decides. `auto`: an index is compacted soon after ledgers are deleted.
     """
 
     autorecovery: bool = _setting("autoRecoveryDaemonEnabled", False)
@@ -379,14 +385,6 @@ SECRETS = frozenset(key for key, each in _SETTINGS.items() if each.metadata["sec
 def settings_as_text(settings: BookieSettings) -> dict[str, str]:
     """Return every setting by its key, formatted as in bk_server.conf, with secrets hidden."""
     return {key: config_fields.value_as_text(settings, each) for key, each in _SETTINGS.items()}
-
-
-def is_set(settings: BookieSettings, key: str) -> bool:
-    """Return whether a file, an option or a program has set this key, even if only to its default."""
-    defaults = [_SETTINGS[key].default]
-    if key == "dbStorage_writeCacheMaxSizeMb":
-        defaults.append(_write_cache_mib(settings))
-    return key in settings.origins or getattr(settings, _SETTINGS[key].name) not in defaults
 
 
 def directories_by_key(settings: BookieSettings) -> dict[str, tuple[str, ...]]:
@@ -457,8 +455,8 @@ def _settings(found: ConfigValues) -> BookieSettings:
     warnings += [*value_warnings(settings, origins), *store_warnings(settings, settings.metadata_uri)]
     settings = replace(settings, warnings=tuple(warnings))
     _check_relations(settings)
-    if "write_cache_mib" not in values:
-        settings = replace(settings, write_cache_mib=_write_cache_mib(settings))
+    if is_auto(settings.write_cache_mib):
+        settings = replace(settings, write_cache_mib=Auto(_write_cache_mib(settings)))
     return settings
 
 
@@ -553,20 +551,20 @@ def _check_relations(settings: BookieSettings) -> None:
 
 def _check_compactions(settings: BookieSettings) -> None:
     """Raise BadInputError for the compaction settings that upstream's garbage collector rejects."""
-    minor = settings.minor_compaction_ratio, settings.minor_compaction_interval_s
-    major = settings.major_compaction_ratio, settings.major_compaction_interval_s
+    minor = settings.minor_compaction_ratio, nominal(settings.minor_compaction_interval_s)
+    major = nominal(settings.major_compaction_ratio), nominal(settings.major_compaction_interval_s)
     enabled = [min(kind) > 0 for kind in (minor, major)]
     for name, (_, interval_s), on in zip(("minor", "major"), (minor, major), enabled, strict=True):
-        if on and interval_s * 1000 < settings.gc_wait_ms:
+        if on and interval_s * 1000 < nominal(settings.gc_wait_ms):
             raise BadInputError(
                 f"{name}CompactionInterval ({interval_s} s) must not be below gcWaitTime"
-                f" ({settings.gc_wait_ms} ms)"
+                f" ({nominal(settings.gc_wait_ms)} ms)"
             )
-    index_interval_s = settings.index_compaction_interval_s
-    if index_interval_s > 0 and index_interval_s * 1000 < settings.gc_wait_ms:
+    index_interval_s = nominal(settings.index_compaction_interval_s)
+    if index_interval_s > 0 and index_interval_s * 1000 < nominal(settings.gc_wait_ms):
         raise BadInputError(
             f"entryLocationCompactionInterval ({index_interval_s} s) must not be below gcWaitTime"
-            f" ({settings.gc_wait_ms} ms)"
+            f" ({nominal(settings.gc_wait_ms)} ms)"
         )
     if all(enabled) and not (minor[0] < major[0] and minor[1] < major[1]):
         raise BadInputError(

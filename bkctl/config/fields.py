@@ -3,16 +3,41 @@
 import math
 import re
 from collections.abc import Callable, Iterable, Mapping
-from dataclasses import Field, field
-from typing import Any
+from dataclasses import Field, dataclass, field
+from typing import Any, Generic, TypeVar
 
 from bkctl.config.file import ALIASES, ConfigValues
 from bkctl.errors import BadInputError
 
+AUTO = "auto"
 COMMAND_LINE = "command line"
 HIDDEN = "(hidden)"
 COMMENT = re.compile(r"(^|\s)#|\s(//|;|!)\s")
 """Matches what users intend as a comment after a value. The format has no such comments."""
+
+_Value = TypeVar("_Value")
+
+
+@dataclass(frozen=True, slots=True)
+class Auto(Generic[_Value]):
+    """The value `auto`, with which the bookie adapts a setting to its disks and its memory.
+
+    `nominal` is the value from which it starts. That number in a file is another value, because it is fixed.
+    """
+
+    nominal: _Value
+
+    def __str__(self) -> str:
+        return AUTO
+
+
+def is_auto(value: object) -> bool:
+    return isinstance(value, Auto)
+
+
+def nominal(value: _Value | Auto[_Value]) -> _Value:
+    """Return a fixed value, or the one from which an automatic setting starts."""
+    return value.nominal if isinstance(value, Auto) else value
 
 
 def setting(
@@ -24,13 +49,22 @@ def setting(
     words: Mapping[str, str] | None = None,
     secret: bool = False,
     secret_source: bool = False,
+    reloadable: bool = False,
 ) -> Any:
     """Declare a field that is read from `key`. `low` and `high` are inclusive bounds for a number.
 
     `words` maps alternative spellings to values. A `secret` value is never displayed. A `secret_source` names
     the location of a secret; it is omitted from `repr`, because users may enter the secret itself by mistake.
+    A running bookie can apply a `reloadable` key. A key whose default is an `Auto` also accepts `auto`.
     """
-    metadata = {"key": key, "low": low, "high": high, "words": words or {}, "secret": secret}
+    metadata = {
+        "key": key,
+        "low": low,
+        "high": high,
+        "words": words or {},
+        "secret": secret,
+        "reloadable": reloadable,
+    }
     return field(default=default, metadata=metadata, repr=not (secret or secret_source))
 
 
@@ -44,7 +78,7 @@ def read(found: ConfigValues, settings: Iterable[Field[Any]]) -> tuple[dict[str,
     for each in settings:
         key = each.metadata["key"]
         old = next((old for old, new in ALIASES.items() if new == key), key)
-        text, where = found.text(key, whole=each.type not in (str, int, float, bool))
+        text, where = found.text(key, whole=_type_of(each) not in (str, int, float, bool))
         if not text and old in found.assignments:
             text, where = found.text(old, whole=True)
         if text and each.metadata["secret"] and where == COMMAND_LINE:
@@ -111,12 +145,18 @@ _PARSERS: dict[Any, Callable[[str], Any]] = {
 _WANTED: dict[Any, str] = {bool: "true or false", int: "a whole number", float: "a number"}
 
 
+def _type_of(each: Field[Any]) -> Any:
+    return type(nominal(each.default)) if is_auto(each.default) else each.type
+
+
 def _parse(each: Field[Any], text: str, where: str) -> Any:
     key, low, high = each.metadata["key"], each.metadata["low"], each.metadata["high"]
+    if is_auto(each.default) and text.lower() == AUTO:
+        return each.default
     try:
-        value = _PARSERS[each.type](each.metadata["words"].get(text, text))
+        value = _PARSERS[_type_of(each)](each.metadata["words"].get(text, text))
     except ValueError:
-        wanted = _WANTED.get(each.type, "another value")
+        wanted = _WANTED.get(_type_of(each), "another value") + (" or auto" if is_auto(each.default) else "")
         hint = "; put the comment on a line of its own" if COMMENT.search(text) else ""
         hint = "; remove the quotes" if text[0] in "\"'" else hint
         raise BadInputError(f"{where}: {key} needs {wanted}, got {text!r}{hint}") from None

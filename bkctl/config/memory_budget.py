@@ -12,14 +12,12 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from bkctl.config.bookie import MIB, BookieSettings, is_set
+from bkctl.config.bookie import MIB, BookieSettings
+from bkctl.config.fields import is_auto, nominal
 from bkctl.runtime.memory_limit import MemoryLimit
 
 EXPECTED_CONNECTIONS = 1024  # the buffers that each connection needs are sized for this many
 TOTAL_KEY = "bkctl.memoryBytesMax"
-_WRITE_CACHE_KEY, _READ_CACHE_KEY = "dbStorage_writeCacheMaxSizeMb", "dbStorage_readAheadCacheMaxSizeMb"
-_QUEUED_KEY, _HELD_KEY = "bkctl.queuedAddBytesMax", "bkctl.heldBytesMax"
-_FRAME_KEY = "nettyMaxFrameSizeBytes"
 
 _PROCESS_BYTES = 72 * MIB  # the private memory of the interpreter and its libraries, with gRPC and HTTP
 _INDEX_PROCESS_BYTES = 8 * MIB  # of an idle one
@@ -128,15 +126,25 @@ def plan_memory(settings: BookieSettings, limit: MemoryLimit) -> MemoryBudget:
     minimum_bytes = -(-needed_bytes * _RESERVE_PARTS // (_RESERVE_PARTS - 1) // MIB) * MIB
     total_bytes = settings.memory_bytes_max or _default_total(limit, minimum_bytes)
     reserve_bytes = max(total_bytes, minimum_bytes) // _RESERVE_PARTS
-    keys = (_WRITE_CACHE_KEY, _READ_CACHE_KEY, _QUEUED_KEY, _HELD_KEY, _FRAME_KEY)
     return MemoryBudget(
         limit,
         total_bytes,
         minimum_bytes,
-        tuple(key for key in keys if is_set(settings, key)),
+        _fixed_keys(settings),
         reserve_bytes=reserve_bytes,
         **_divide(uses, max(0, total_bytes - reserve_bytes - needed_bytes)),
     )
+
+
+def _fixed_keys(settings: BookieSettings) -> tuple[str, ...]:
+    is_fixed = {
+        "dbStorage_writeCacheMaxSizeMb": not is_auto(settings.write_cache_mib),
+        "dbStorage_readAheadCacheMaxSizeMb": not is_auto(settings.read_cache_mib),
+        "bkctl.queuedAddBytesMax": not is_auto(settings.queued_add_bytes_max),
+        "bkctl.heldBytesMax": not is_auto(settings.held_bytes_max),
+        "nettyMaxFrameSizeBytes": settings.frame_bytes_max > BookieSettings().frame_bytes_max,
+    }
+    return tuple(key for key in is_fixed if is_fixed[key])
 
 
 def total_among(count: int, settings: BookieSettings, limit: MemoryLimit) -> int:
@@ -160,22 +168,26 @@ def _default_total(limit: MemoryLimit, minimum_bytes: int) -> int:
 def _uses(settings: BookieSettings) -> dict[str, _Use]:
     """Return the uses by their fields in `MemoryBudget`."""
 
-    def up_to(key: str, low: int, high: int, weight: int) -> _Use:
-        return _Use(high if is_set(settings, key) else low, high, weight)
+    def up_to(setting: object, low: int, high: int, weight: int) -> _Use:
+        return _Use(low if is_auto(setting) else high, high, weight)
 
     count, frames_bytes = len(settings.ledger_directories), _FRAMES_MIN * settings.frame_bytes_max
     process_bytes = _PROCESS_BYTES + count * _INDEX_PROCESS_BYTES
-    cache_bytes = settings.write_cache_mib * MIB
+    cache_bytes = nominal(settings.write_cache_mib) * MIB
     # Beyond 1 GiB for each directory, the last flush of a shutdown and the replay would take too long.
-    grown_bytes = cache_bytes if is_set(settings, _WRITE_CACHE_KEY) else max(cache_bytes, count * 1024 * MIB)
-    held_bytes = max(settings.held_bytes_max, frames_bytes)
+    grown_bytes = max(cache_bytes, count * 1024 * MIB) if is_auto(settings.write_cache_mib) else cache_bytes
+    held_bytes = max(nominal(settings.held_bytes_max), frames_bytes)
     return {
         "process_bytes": _Use(process_bytes, process_bytes, 1),
-        "write_cache_bytes": up_to(_WRITE_CACHE_KEY, cache_bytes // 2, grown_bytes, 9),
-        "read_cache_bytes": up_to(_READ_CACHE_KEY, 4 * MIB, settings.read_cache_mib * MIB, 2),
+        "write_cache_bytes": up_to(settings.write_cache_mib, cache_bytes // 2, grown_bytes, 9),
+        "read_cache_bytes": up_to(
+            settings.read_cache_mib, 4 * MIB, nominal(settings.read_cache_mib) * MIB, 2
+        ),
         "index_bytes": _Use(count * 8 * MIB, (max(64, count * 8) + count * 32) * MIB, 2),
-        "held_adds_bytes": up_to(_QUEUED_KEY, 4 * MIB, _ADD_QUEUES * settings.queued_add_bytes_max, 2),
-        "connections_bytes": up_to(_HELD_KEY, max(16 * MIB, frames_bytes), held_bytes, 5),
+        "held_adds_bytes": up_to(
+            settings.queued_add_bytes_max, 4 * MIB, _ADD_QUEUES * nominal(settings.queued_add_bytes_max), 2
+        ),
+        "connections_bytes": up_to(settings.held_bytes_max, max(16 * MIB, frames_bytes), held_bytes, 5),
         "disk_reads_bytes": _Use(6 * MIB, 64 * MIB, 1),
         "tls_bytes": _Use(32 * MIB, 224 * MIB, 4) if settings.tls else _Use(0, 0, 1),
         "sockets_bytes": _Use(20 * MIB, 4096 * MIB, 5),

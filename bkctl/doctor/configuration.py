@@ -6,6 +6,7 @@ from bkctl.admin.component import http_bind_address
 from bkctl.client.config_check import own_client_warning, warnings_of, with_usable_client_key
 from bkctl.client.transport.handshake import credentials_of
 from bkctl.config.bookie import BookieSettings
+from bkctl.config.fields import nominal
 from bkctl.config.temporary import TEMPORARY_RISK, temporary_directories
 from bkctl.doctor.check import Check, CheckArea, CheckState
 from bkctl.doctor.conflicts import check_conflicts
@@ -237,8 +238,8 @@ def _thresholds(settings: BookieSettings) -> list[Check]:
         found.append(
             Check(CheckArea.CONF, "threshold", CheckState.WARNING, "diskUsageThreshold", detail, fix)
         )
-    minor = min(settings.minor_compaction_ratio, settings.minor_compaction_interval_s) > 0
-    major = min(settings.major_compaction_ratio, settings.major_compaction_interval_s) > 0
+    minor = min(settings.minor_compaction_ratio, nominal(settings.minor_compaction_interval_s)) > 0
+    major = min(nominal(settings.major_compaction_ratio), nominal(settings.major_compaction_interval_s)) > 0
     if not minor and not major:
         detail = "compaction is disabled: an entry log is kept until all of its ledgers are deleted"
         fix = "set minorCompactionThreshold=0.2, minorCompactionInterval=3600"

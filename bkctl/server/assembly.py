@@ -4,7 +4,8 @@ import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from pathlib import Path
 
-from bkctl.config.bookie import BookieSettings, is_set, scrub_window
+from bkctl.config.bookie import BookieSettings, scrub_window
+from bkctl.config.fields import is_auto, nominal
 from bkctl.config.memory_budget import MemoryBudget
 from bkctl.formats.bookie_identity import BookieIdentity
 from bkctl.formats.ledger_identity import provisional_identity
@@ -190,8 +191,11 @@ def new_index_compaction(
 ) -> IndexCompaction:
     indexes = settings.index_directories or settings.ledger_directories
     paths = [Path(index, "current", LOCATIONS_NAME) for index in indexes]
-    is_fixed = is_set(settings, "entryLocationCompactionInterval")
-    interval_s = settings.index_compaction_interval_s if is_fixed else None
+    interval_s = (
+        None
+        if is_auto(settings.index_compaction_interval_s)
+        else nominal(settings.index_compaction_interval_s)
+    )
     return IndexCompaction(storage, paths, interval_s, disk_reports)
 
 

@@ -37,7 +37,8 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TypeVar
 
-from bkctl.config.bookie import MIB, BookieSettings, is_set
+from bkctl.config.bookie import MIB, BookieSettings
+from bkctl.config.fields import is_auto, nominal
 from bkctl.formats.disk_reserve import resume_bytes
 from bkctl.formats.journal import RECORD_BYTES_MAX
 from bkctl.formats.small_files import SMALL_FILE_BYTES_MAX
@@ -322,12 +323,12 @@ class DiskMonitor:
 def reserve_bytes(settings: BookieSettings, role: DirectoryRole) -> int:
     """Return the bytes that one directory needs to be free on its file system."""
     if role is DirectoryRole.JOURNAL:
-        return settings.journal_preallocate_mib * MIB + settings.queued_add_bytes_max
+        return settings.journal_preallocate_mib * MIB + nominal(settings.queued_add_bytes_max)
     if role is DirectoryRole.INDEX:
         return settings.index_room_bytes
     if settings.entry_log_room_bytes >= 0:
         return settings.entry_log_room_bytes
-    share = settings.write_cache_mib * MIB // len(settings.ledger_directories)
+    share = nominal(settings.write_cache_mib) * MIB // len(settings.ledger_directories)
     if settings.frame_bytes_max > share // 2:  # each half may grow by one entry
         share += 2 * min(settings.frame_bytes_max, RECORD_BYTES_MAX)
     return share + _INDEX_RESERVE_BYTES
@@ -335,8 +336,8 @@ def reserve_bytes(settings: BookieSettings, role: DirectoryRole) -> int:
 
 def _recovery_floor_bytes(settings: BookieSettings, report: DirectoryReport) -> float:
     """Return the free space above which a full ledger directory accepts recovery adds."""
-    floor_bytes: float = settings.high_priority_bytes_min
-    if not is_set(settings, "minUsableSizeForHighPriorityWrites"):
+    floor_bytes: float = nominal(settings.high_priority_bytes_min)
+    if is_auto(settings.high_priority_bytes_min):
         floor_bytes = min(floor_bytes, (1 - settings.disk_usage_max) * report.total_bytes / 2)
     spare_bytes = _INDEX_RESERVE_BYTES // 2 if settings.entry_log_room_bytes < 0 else 0
     return max(floor_bytes, report.reserve_bytes - spare_bytes)

@@ -3,6 +3,7 @@
 from pathlib import Path
 
 from bkctl.config.bookie import MIB, BookieSettings
+from bkctl.config.fields import nominal
 from bkctl.config.memory_budget import MemoryBudget
 from bkctl.formats.journal import VERSION_PADDED
 from bkctl.storage.journal.settings import JournalSettings
@@ -30,7 +31,7 @@ def storage_settings(settings: BookieSettings, budget: MemoryBudget) -> StorageS
     return StorageSettings(
         ledger_directories=[Path(d) for d in settings.ledger_directories],
         index_directories=[Path(d) for d in settings.index_directories or settings.ledger_directories],
-        write_cache_bytes=min(settings.write_cache_mib * MIB, budget.write_cache_bytes) // count,
+        write_cache_bytes=min(nominal(settings.write_cache_mib) * MIB, budget.write_cache_bytes) // count,
         write_cache_bytes_max=budget.write_cache_bytes // count,
         read_cache_bytes=budget.read_cache_bytes // count,
         index_bytes=budget.index_bytes // count,

@@ -8,6 +8,7 @@ from bkctl.cli.commands.bookie.setting_descriptions import setting_descriptions
 from bkctl.client.settings import ClientSettings
 from bkctl.config import upstream_keys
 from bkctl.config.bookie import BookieSettings
+from bkctl.config.fields import Auto
 from tools.pages.markdown import DOCS, table, update_page
 
 PAGE = DOCS / "reference/settings.md"
@@ -97,7 +98,7 @@ def _default(name: str, value: Any) -> str:
     """Format a default as in a configuration file, with its unit."""
     if value is None or value in ("", ()):
         return ""
-    if isinstance(value, bool):
+    if isinstance(value, bool | Auto):
         return f"`{str(value).lower()}`"
     if isinstance(value, tuple):
         return f"`{','.join(value)}`"

@@ -6,6 +6,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from bkctl.config.bookie import MIB, BookieSettings
+from bkctl.config.fields import nominal
 from bkctl.errors import BkctlError, MetadataStoreError
 from bkctl.storage.fs import Fs, is_disk_full
 from bkctl.storage.gc.directory import CompactionStoppedError
@@ -98,7 +99,7 @@ class Attempts:
         settings, directories = self._settings, self._storage.directories
         size_bytes = settings.reserve_file_bytes
         if size_bytes < 0:
-            size_bytes = settings.write_cache_mib * MIB // len(directories) + _INDEX_RESERVE_BYTES
+            size_bytes = nominal(settings.write_cache_mib) * MIB // len(directories) + _INDEX_RESERVE_BYTES
         ledger_currents = (directory.directory for directory in directories if not directory.offline)
         indexes = enumerate(settings.index_directories)
         index_currents = (Path(path, "current") for n, path in indexes if not directories[n].offline)

@@ -1,14 +1,15 @@
 """Translates a bookie's settings into the limits within which `planner` decides.
 
-A default is only what the bookie does while it has space. A value that the operator has set is *fixed*: the
-bookie obeys it however full the disk is, even if it equals the default.
+The nominal value of an automatic setting is only what the bookie does while it has space. Any other value is
+*fixed*: the bookie obeys it however full the disk is.
 """
 
 import enum
 from collections.abc import Mapping
 from dataclasses import dataclass
 
-from bkctl.config.bookie import MIB, BookieSettings, is_set
+from bkctl.config.bookie import MIB, BookieSettings
+from bkctl.config.fields import Auto, is_auto, nominal
 from bkctl.formats.grace_periods import GRACE_PERIOD_S
 
 _MARGIN_BYTES = 64 * MIB
@@ -56,7 +57,7 @@ class GcPolicy:
         interval_s: Between two searches for deleted ledgers.
         moved_interval_s: Between two searches for moved replicas; 0 or less disables their deletion.
         rate: None if compactions adapt their speed.
-        compacts_when_full: isForceGCAllowWhenNoSpace, or None if it is not set. False suspends compactions on
+        compacts_when_full: isForceGCAllowWhenNoSpace, or None if it is `auto`. False suspends compactions on
             a disk that is almost full, and True overrides the fixed intervals there.
         unflushed_bytes: How much one ledger directory may have accepted without having written it.
         margin_bytes: The free space that a large compaction must leave.
@@ -93,34 +94,36 @@ class GcPolicy:
 
     @classmethod
     def of(cls, settings: BookieSettings) -> "GcPolicy":
-        def compaction(kind: CompactionType, ratio: float, interval_s: int, ms_max: int) -> CompactionPolicy:
+        def compaction(
+            ratio: float | Auto[float], interval_s: int | Auto[int], ms_max: int
+        ) -> CompactionPolicy:
             return CompactionPolicy(
-                ratio,
-                interval_s,
+                nominal(ratio),
+                nominal(interval_s),
                 ms_max / 1000,
-                is_ratio_fixed=is_set(settings, f"{kind}CompactionThreshold"),
-                is_interval_fixed=is_set(settings, f"{kind}CompactionInterval"),
+                is_ratio_fixed=not is_auto(ratio),
+                is_interval_fixed=not is_auto(interval_s),
             )
 
         s, minor, major = settings, CompactionType.MINOR, CompactionType.MAJOR
-        cache_bytes = s.write_cache_mib * MIB // max(1, len(s.ledger_directories))
+        cache_bytes = nominal(s.write_cache_mib) * MIB // max(1, len(s.ledger_directories))
         if s.entry_log_room_bytes >= 0:  # the operator expects no more
             cache_bytes = min(cache_bytes, s.entry_log_room_bytes)
         return cls(
             {
                 minor: compaction(
-                    minor, s.minor_compaction_ratio, s.minor_compaction_interval_s, s.minor_compaction_ms_max
+                    s.minor_compaction_ratio, s.minor_compaction_interval_s, s.minor_compaction_ms_max
                 ),
                 major: compaction(
-                    major, s.major_compaction_ratio, s.major_compaction_interval_s, s.major_compaction_ms_max
+                    s.major_compaction_ratio, s.major_compaction_interval_s, s.major_compaction_ms_max
                 ),
             },
-            interval_s=s.gc_wait_ms / 1000,
-            is_interval_fixed=is_set(s, "gcWaitTime"),
-            moved_interval_s=s.gc_over_replicated_wait_ms / 1000,
-            is_moved_interval_fixed=is_set(s, "gcOverreplicatedLedgerWaitTime"),
+            interval_s=nominal(s.gc_wait_ms) / 1000,
+            is_interval_fixed=not is_auto(s.gc_wait_ms),
+            moved_interval_s=nominal(s.gc_over_replicated_wait_ms) / 1000,
+            is_moved_interval_fixed=not is_auto(s.gc_over_replicated_wait_ms),
             rate=_fixed_rate(s),
-            compacts_when_full=s.gc_forced_when_full if is_set(s, "isForceGCAllowWhenNoSpace") else None,
+            compacts_when_full=None if is_auto(s.gc_forced_when_full) else nominal(s.gc_forced_when_full),
             allows_disabled_on_request=s.compaction_forced_allowed,
             merges_small_logs=s.compaction_of_small_logs,
             log_bytes_max=s.entry_log_bytes_max,
@@ -136,23 +139,23 @@ class GcPolicy:
 
 def fixed_keys(settings: BookieSettings) -> list[str]:
     """Return the keys that are set, and that keep the bookie from reclaiming faster under pressure."""
-    keys = [
-        "gcWaitTime",
-        "gcOverreplicatedLedgerWaitTime",
-        "minorCompactionInterval",
-        "majorCompactionInterval",
-        "majorCompactionThreshold",
-        "compactionRate",
-        "entryLocationCompactionInterval",
-    ]
-    limits = {
+    adaptive = {
+        "gcWaitTime": settings.gc_wait_ms,
+        "gcOverreplicatedLedgerWaitTime": settings.gc_over_replicated_wait_ms,
+        "minorCompactionInterval": settings.minor_compaction_interval_s,
+        "majorCompactionInterval": settings.major_compaction_interval_s,
+        "majorCompactionThreshold": settings.major_compaction_ratio,
+        "compactionRate": settings.compaction_rate,
+        "entryLocationCompactionInterval": settings.index_compaction_interval_s,
+    }
+    limits = {key: not is_auto(value) for key, value in adaptive.items()} | {
         "compactionRateByEntries": settings.compaction_entries_per_s > 0,
         "isThrottleByBytes": settings.compaction_by_bytes,
         "minorCompactionMaxTimeMillis": settings.minor_compaction_ms_max > 0,
         "majorCompactionMaxTimeMillis": settings.major_compaction_ms_max > 0,
-        "isForceGCAllowWhenNoSpace": not settings.gc_forced_when_full,
+        "isForceGCAllowWhenNoSpace": settings.gc_forced_when_full is False,
     }
-    return [key for key in (*keys, *limits) if is_set(settings, key) and limits.get(key, True)]
+    return [key for key in limits if limits[key]]
 
 
 def _fixed_rate(settings: BookieSettings) -> CompactionRate | None:
@@ -160,6 +163,6 @@ def _fixed_rate(settings: BookieSettings) -> CompactionRate | None:
         return CompactionRate("compactionRateByBytes", settings.compaction_bytes_per_s, by_bytes=True)
     if settings.compaction_entries_per_s:
         return CompactionRate("compactionRateByEntries", settings.compaction_entries_per_s, by_bytes=False)
-    if is_set(settings, "compactionRate"):
-        return CompactionRate("compactionRate", settings.compaction_rate, by_bytes=False)
+    if not is_auto(settings.compaction_rate):
+        return CompactionRate("compactionRate", nominal(settings.compaction_rate), by_bytes=False)
     return None

@@ -13,6 +13,7 @@ import yaml
 from bkctl.cli.launcher.zookeeper_shell import run_command
 from bkctl.config import file as config_file
 from bkctl.config.bookie import load_bookie_settings
+from bkctl.config.fields import nominal
 from bkctl.errors import ConflictError, NotFoundError
 from bkctl.metadata.drivers.memory import MemoryStore, MemoryTree
 from tests.unit.cli.conftest import Bkctl, Result
@@ -62,7 +63,7 @@ def test_the_prefixes_override_each_other_and_the_file(bkctl: Bkctl) -> None:
     }  # fmt: skip
     assert apply(bkctl, variables).code == 0
     settings = load_bookie_settings(CONF, {})
-    assert (settings.zk_timeout_ms, settings.port, settings.gc_wait_ms) == (4000, 2, 600_000)
+    assert (settings.zk_timeout_ms, settings.port, nominal(settings.gc_wait_ms)) == (4000, 2, 600_000)
     assert (settings.journal_directories, settings.reject_unauthenticated) == (("/j1", "/j2"), True)
     assert settings.warnings == ()
     once = CONF.read_bytes()

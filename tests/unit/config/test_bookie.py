@@ -9,6 +9,7 @@ import pytest
 
 from bkctl.config import upstream_keys
 from bkctl.config.bookie import MIB, BookieSettings, load_bookie_settings
+from bkctl.config.fields import nominal
 from bkctl.errors import BadInputError
 from bkctl.formats.cookie import encode, make_cookie
 from tests.support.oxia_cluster import FROZEN_FAILOVER_S
@@ -102,7 +103,7 @@ def test_defaults_match_the_java_ones() -> None:
 def test_the_write_cache_of_every_ledger_directory_fits_the_largest_entries(
     overrides: dict[str, str], mib: int
 ) -> None:
-    assert load_bookie_settings(None, overrides).write_cache_mib == mib
+    assert nominal(load_bookie_settings(None, overrides).write_cache_mib) == mib
 
 
 def test_an_unknown_key_is_a_warning_with_the_nearest_known_one(tmp_path: Path) -> None:

@@ -6,6 +6,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from bkctl.config.bookie import MIB, BookieSettings, load_bookie_settings
+from bkctl.config.fields import nominal
 from bkctl.config.memory_budget import plan_memory, total_among
 from bkctl.runtime.memory_limit import MemoryLimit
 
@@ -63,11 +64,11 @@ def test_the_defaults_fit_a_small_container_and_use_a_large_one() -> None:
     settings = BookieSettings()
     small, large = (plan_memory(settings, MemoryLimit(mib * MIB)) for mib in (256, 2048))
     assert small.fits
-    assert small.write_cache_bytes >= settings.write_cache_mib * MIB
+    assert small.write_cache_bytes >= nominal(settings.write_cache_mib) * MIB
     assert large.write_cache_bytes >= 512 * MIB
-    assert large.read_cache_bytes == settings.read_cache_mib * MIB
-    assert large.connections_bytes == settings.held_bytes_max
-    assert large.queued_add_bytes == settings.queued_add_bytes_max
+    assert large.read_cache_bytes == nominal(settings.read_cache_mib) * MIB
+    assert large.connections_bytes == nominal(settings.held_bytes_max)
+    assert large.queued_add_bytes == nominal(settings.queued_add_bytes_max)
 
 
 def test_the_manual_shows_the_calculated_sizes() -> None:

@@ -151,12 +151,16 @@ def simulate(local: StorageOptions, minor: _Minor = None, major: _Major = None) 
 def _thresholds(conf: Path | None, minor: float | None, major: float | None) -> "GcThresholds":
     """Return the given thresholds, or else the configured ones, or else the defaults."""
     from bkctl.config.bookie import load_bookie_settings
+    from bkctl.config.fields import nominal
     from bkctl.offline.gc_report import GcThresholds
 
     settings = load_bookie_settings(conf, {})
     log_bytes = settings.entry_log_bytes_max if settings.compaction_of_small_logs else 0
-    ratios = (settings.minor_compaction_ratio, settings.major_compaction_ratio)
-    intervals_s = (settings.minor_compaction_interval_s, settings.major_compaction_interval_s)
+    ratios = (settings.minor_compaction_ratio, nominal(settings.major_compaction_ratio))
+    intervals_s = (
+        nominal(settings.minor_compaction_interval_s),
+        nominal(settings.major_compaction_interval_s),
+    )
     found = [ratio if interval_s > 0 else 0 for ratio, interval_s in zip(ratios, intervals_s, strict=True)]
     return GcThresholds(
         found[0] if minor is None else minor,

@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 
 from bkctl.config.bookie import load_bookie_settings
+from bkctl.config.fields import nominal
 from bkctl.errors import BadInputError, MetadataLostError, MetadataUnreachableError
 from bkctl.formats import request_v2 as v2
 from bkctl.formats.ledger_path import ManagerType, ledger_path
@@ -416,7 +417,7 @@ async def test_a_second_run_is_rejected_while_one_is_in_progress(tmp_path: Path)
 async def test_collections_run_periodically_without_a_request(tmp_path: Path) -> None:
     async with world(tmp_path) as w:
         await w.write(1, listed=False)
-        await asyncio.sleep(w.server.settings.gc_wait_ms / 1000 + 1)
+        await asyncio.sleep(nominal(w.server.settings.gc_wait_ms) / 1000 + 1)
         assert (w.held(), w.collector.status().counters.runs) == ({1}, 1)
         await asyncio.sleep(w.collector.policy.grace_s)
         assert not w.held()

@@ -13,6 +13,7 @@ from typing import Any
 import pytest
 
 from bkctl.config.bookie import load_bookie_settings
+from bkctl.config.fields import is_auto
 from bkctl.errors import BadInputError
 from bkctl.formats.index import entry_key
 from bkctl.server.disk_monitor import DirectoryReport, DirectoryRole, DirectoryState
@@ -249,7 +250,7 @@ def test_a_stop_skips_the_remaining_slices(tmp_path: Path, monkeypatch: pytest.M
 
 def test_the_interval_is_not_below_that_of_collections() -> None:
     """As upstream; 0 and less switch it off."""
-    assert load_bookie_settings(None, {}).index_compaction_interval_s == -1
+    assert is_auto(load_bookie_settings(None, {}).index_compaction_interval_s)
     settings = {"entryLocationCompactionInterval": "600"}
     assert load_bookie_settings(None, settings).index_compaction_interval_s == 600
     assert (
