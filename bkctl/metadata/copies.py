@@ -1,0 +1,154 @@
+"""Stores the space that copies of replicas have claimed, and the targets of unfinished copies.
+
+    timeline/claims/SESSION-N   ephemeral: the bytes that one process may still copy to each bookie
+    timeline/copies/LEDGER      when each unfinished copy began, by `BOOKIE/FIRST_ENTRY/POSITION`
+
+Both are JSON objects of numbers. A corrupt node counts as empty, because it must not stop re-replication. The
+nodes are below `timeline`, so backups omit them and undo does not revert them.
+"""
+
+import json
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+
+from bkctl.errors import BadVersionError, NodeExistsError, NoNodeError
+from bkctl.formats.bounded_json import parse_json
+from bkctl.metadata.api import ANY_VERSION, MetadataTree, Node
+from bkctl.metadata.generations import timeline_path
+from bkctl.runtime.batches import batched
+from bkctl.types import BookieId, LedgerId
+
+_READS_AT_ONCE = 500
+_COPIES_MAX = 200  # that are recorded for one ledger
+
+Position = tuple[int, int]
+"""The first entry of a segment, and an index in its ensemble."""
+
+
+class SpaceClaims:
+    """The claims of one owner, and a view of the others. Every coroutine may raise MetadataStoreError."""
+
+    def __init__(self, tree: MetadataTree, root: str, number: int) -> None:
+        """`number` distinguishes the owners that share a session."""
+        self._tree = tree
+        self._base = f"{timeline_path(root)}/claims"
+        self._number = number
+
+    @property
+    def name(self) -> str:
+        return f"{self._tree.session_id}-{self._number}"
+
+    async def publish(self, claimed: Mapping[BookieId, int]) -> None:
+        """Replace this owner's claims. They end with the session."""
+        path, data = f"{self._base}/{self.name}", json.dumps(claimed).encode()
+        if not claimed:
+            await self._tree.delete_if_exists(path)
+            return
+        try:
+            await self._tree.set(path, data, ANY_VERSION)
+        except NoNodeError:
+            await self._tree.create(path, data, ephemeral=True, parents=True)
+
+    async def of_others(self) -> dict[str, dict[str, int]]:
+        """Return the claims of each other owner, including all that were published before the call."""
+        await self._tree.sync(self._base)
+        names = [name for name in await self._tree.child_names(self._base) if name != self.name]
+        return await _read_all(self._tree, self._base, names)
+
+
+class CopyRecords:
+    """The copies whose target is not yet in the ensemble. Every coroutine may raise MetadataStoreError.
+
+    Such a copy is in progress while the ledger's replication lock is held, and otherwise interrupted.
+    """
+
+    def __init__(self, tree: MetadataTree, root: str) -> None:
+        self._tree = tree
+        self._base = f"{timeline_path(root)}/copies"
+
+    async def ledgers(self) -> set[LedgerId]:
+        """Return the ledgers that have a record."""
+        names = await self._tree.child_names(self._base)
+        return {LedgerId(int(name)) for name in names if name.isdecimal() and len(name) < 20}
+
+    async def all(self) -> dict[LedgerId, set[BookieId]]:
+        """Return the targets of each ledger."""
+        found = await _read_all(self._tree, self._base, [*map(str, sorted(await self.ledgers()))])
+        return {LedgerId(int(name)): set(map(_target, copies)) for name, copies in found.items()}
+
+    async def targets(self, ledger_id: LedgerId, position: Position) -> list[BookieId]:
+        """Return the bookies that may have a part of one fragment, the latest first."""
+        keys = reversed(await self._read(ledger_id))
+        return [_target(key) for key in keys if key == _key(_target(key), position)]
+
+    async def started_ms(self, ledger_id: LedgerId, bookie_id: BookieId) -> int | None:
+        """Return when a copy to the bookie last began or continued, on the clock of its process."""
+        copies = await self._read(ledger_id)
+        return max((time_ms for key, time_ms in copies.items() if _target(key) == bookie_id), default=None)
+
+    async def add(self, ledger_id: LedgerId, bookie_id: BookieId, position: Position, now_ms: int) -> None:
+        """Record that a copy begins or continues."""
+        new = _key(bookie_id, position)
+        await self._update(ledger_id, lambda key, _: key == new, {new: now_ms})
+
+    async def remove(
+        self, ledger_id: LedgerId, bookie_id: BookieId, position: Position | None = None
+    ) -> None:
+        """Forget one copy to a bookie, or all of them."""
+        if position is None:
+            await self._update(ledger_id, lambda key, _: _target(key) == bookie_id, {})
+        else:
+            await self._update(ledger_id, lambda key, _: key == _key(bookie_id, position), {})
+
+    async def remove_older(self, limit_ms: int) -> None:
+        """Forget the copies that began before `limit_ms`. Lost bookies and Apache's never remove theirs."""
+        for ledger_id in sorted(await self.ledgers()):
+            await self._update(ledger_id, lambda _, time_ms: time_ms < limit_ms, {})
+
+    async def _read(self, ledger_id: LedgerId) -> dict[str, int]:
+        return _decode(await self._tree.get_if_exists(f"{self._base}/{ledger_id}"))
+
+    async def _update(
+        self, ledger_id: LedgerId, is_removed: Callable[[str, int], bool], added: dict[str, int]
+    ) -> None:
+        path = f"{self._base}/{ledger_id}"
+        while True:
+            node = await self._tree.get_if_exists(path)
+            kept = [each for each in _decode(node).items() if not is_removed(*each)]
+            new = dict(kept[-_COPIES_MAX:]) | added
+            data = json.dumps(new).encode()
+            with suppress(BadVersionError, NodeExistsError, NoNodeError):
+                if node is None:
+                    if new:
+                        await self._tree.create(path, data, parents=True)
+                elif not new:
+                    await self._tree.delete(path, node.stat.version)
+                elif data != node.data:
+                    await self._tree.set(path, data, node.stat.version)
+                return
+
+
+def _key(bookie_id: BookieId, position: Position) -> str:
+    return f"{bookie_id}/{position[0]}/{position[1]}"
+
+
+def _target(key: str) -> BookieId:
+    return BookieId(key.partition("/")[0])
+
+
+async def _read_all(tree: MetadataTree, parent: str, names: list[str]) -> dict[str, dict[str, int]]:
+    found: dict[str, dict[str, int]] = {}
+    for batch in batched(names, _READS_AT_ONCE):
+        nodes = await tree.get_many([f"{parent}/{name}" for name in batch])
+        found.update(zip(batch, map(_decode, nodes), strict=True))
+    return found
+
+
+def _decode(node: Node | None) -> dict[str, int]:
+    try:
+        found = None if node is None else parse_json(node.data)
+    except ValueError:
+        return {}
+    if not isinstance(found, dict):
+        return {}
+    return {key: value for key, value in found.items() if type(value) is int and 0 <= value < 1 << 63}

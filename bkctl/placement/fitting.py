@@ -1,0 +1,81 @@
+"""Predicts which copies of replicas fit on which bookies. This module performs no I/O.
+
+The prediction respects ensembles and declared hosts. It ignores racks and isolation groups, so it can be too
+optimistic for a cluster that enforces them.
+"""
+
+import math
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass
+from typing import NamedTuple
+
+from bkctl.placement.hosts import NO_HOSTS, Hosts
+from bkctl.types import BookieId, LedgerId
+
+
+class CopyNeed(NamedTuple):
+    """The copies that one segment needs. `sizes` has the bytes of each ensemble position that must move."""
+
+    ledger_id: LedgerId
+    replicas_left: int
+    ensemble: tuple[BookieId, ...]
+    write_quorum_size: int
+    sizes: Mapping[int, int]
+
+
+@dataclass(slots=True)
+class Fit:
+    """Assigns copies to bookies one by one, in constant memory.
+
+    Attributes:
+        room: The bytes that each possible target has left for copies, or None if it does not report them.
+        fitting: The number of copies that fit.
+        waiting: The number of copies for which no permitted bookie has room.
+        missing_bytes: The total size of the waiting copies.
+        largest_bytes: The size of the largest waiting copy, which must fit on a single bookie.
+        without_target: The number of copies that no bookie may take, whatever its room.
+    """
+
+    room: dict[BookieId, int | None]
+    hosts: Hosts = NO_HOSTS
+    fitting: int = 0
+    waiting: int = 0
+    missing_bytes: int = 0
+    largest_bytes: int = 0
+    without_target: int = 0
+
+    def add(self, need: CopyNeed) -> bool:
+        """Assign each copy to the permitted bookie with the most room. Return False if one has to wait."""
+        members, quorum, waiting = list(need.ensemble), need.write_quorum_size, self.waiting
+        for index, size_bytes in need.sizes.items():
+            permitted = (
+                b
+                for b in self.room
+                if b not in members and self.hosts.admits(members, quorum, index, b, quorum)
+            )
+            if (target := max(permitted, key=self._room_of, default=None)) is None:
+                self.without_target += 1
+            elif size_bytes > self._room_of(target):
+                self.waiting += 1
+                self.missing_bytes += size_bytes
+                self.largest_bytes = max(self.largest_bytes, size_bytes)
+            else:
+                members[index] = target
+                self.fitting += 1
+                if (room := self.room[target]) is not None:
+                    self.room[target] = room - size_bytes
+        return self.waiting == waiting
+
+    def _room_of(self, bookie_id: BookieId) -> float:
+        room = self.room[bookie_id]
+        return math.inf if room is None else room
+
+
+def fit_copies(
+    needs: Iterable[CopyNeed], room: Mapping[BookieId, int | None], hosts: Hosts = NO_HOSTS
+) -> Fit:
+    """Assign the copies with the fewest remaining replicas first, and among those the largest."""
+    fit = Fit(dict(room), hosts)
+    for need in sorted(needs, key=lambda need: (need.replicas_left, -max(need.sizes.values()))):
+        fit.add(need)
+    return fit
