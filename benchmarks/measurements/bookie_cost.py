@@ -76,7 +76,7 @@ class Load(NamedTuple):
 LOADS = {
     "steady": Load(15_000, ledgers=500, outstanding=1000, rate=5000),
     "steady-10-clients": Load(15_000, ledgers=500, outstanding=1000, rate=5000, connections=10),
-    "lone": Load(3000, outstanding=1),
+    "lone": Load(10_000, outstanding=1),  # each round needs flushes, which determine the p99
     "4-writers": Load(6000, ledgers=4, outstanding=4),
     "20-writers": Load(15_000, ledgers=20, outstanding=20),
     "100-writers": Load(40_000, ledgers=100),
