@@ -32,6 +32,7 @@ _FLUSH_OPERATIONS = 48  # and that of a flush as long as this many, because a ch
 _GATHERED_GROWTH = 0.75  # the share of the possible growth that gathering may use; the rest absorbs delays
 _GATHERED_S = 2.25  # on a slow disk, both halves together gather at most this much of its work
 _FAST_GATHERING = 0.78  # on a fast disk, a flush gathers at most this share of the normal size
+_FAST_GATHERING_S = 1.0  # and the adds of this time, so that a light load needs no extra memory
 
 
 class DiskSpeed(Protocol):
@@ -69,12 +70,13 @@ class CachePolicy:
         self._ledgers = 0  # in the last flush that had entries
         self._overlap = 0.0  # the load that arrives during a flush, relative to that flush
         self._waiting_since_s: float | None = None
+        self._filling_since_s: float | None = None
 
     def begin_flush(self, load_bytes: int, ledgers: int) -> None:
         """Note that the halves were swapped, with this load of so many ledgers to flush."""
         self._flushing_bytes = load_bytes
         self._ledgers = ledgers or self._ledgers
-        self._waiting_since_s = None
+        self._waiting_since_s = self._filling_since_s = None
         self.capacity_bytes = self.normal_bytes // 2
 
     def end_flush(self, active_bytes: int) -> None:
@@ -97,7 +99,8 @@ class CachePolicy:
         normal, flushing = self.normal_bytes, self._flushing_bytes
         half = min(self.bytes_max, normal + self.spare_disk_bytes) // 2
         due_max = normal / 4 + _GATHERED_GROWTH * (half - normal / 2)
-        self.due_bytes = self._pace_bytes = int(max(normal / 4, min(self._gathered_bytes(disk), due_max)))
+        gathered = self._gathered_bytes(disk, self._load_per_s(now_s, active_bytes))
+        self.due_bytes = self._pace_bytes = int(max(normal / 4, min(gathered, due_max)))
         if disk.is_fast and flushing:
             self._pace_bytes = normal // 4  # the flushed half has most of the memory
 
@@ -117,10 +120,17 @@ class CachePolicy:
         released = min(held, normal / 2) * min(1.0, waited_s / _RELEASE_S)
         self.limit_bytes = self.capacity_bytes - int(held - released)
 
-    def _gathered_bytes(self, disk: DiskSpeed) -> float:
+    def _load_per_s(self, now_s: float, active_bytes: int) -> float:
+        """Return the mean rate at which the active half has been filling."""
+        if self._filling_since_s is None:
+            self._filling_since_s = now_s
+        return active_bytes / (now_s - self._filling_since_s) if now_s > self._filling_since_s else 0.0
+
+    def _gathered_bytes(self, disk: DiskSpeed, load_per_s: float) -> float:
         """Return the load that is worth gathering for one flush."""
         if disk.is_fast:
-            return min(self._ledgers * _FAST_PIECE_BYTES, _FAST_GATHERING * self.normal_bytes)
+            bytes_max = min(_FAST_GATHERING * self.normal_bytes, _FAST_GATHERING_S * load_per_s)
+            return min(self._ledgers * _FAST_PIECE_BYTES, bytes_max)
         pieces_bytes = self._ledgers * max(OPERATION_BYTES, _PIECE_OPERATIONS * disk.piece_bytes)
         wanted_bytes = max(pieces_bytes, _FLUSH_OPERATIONS * disk.piece_bytes)
         return min(wanted_bytes, _GATHERED_S * disk.bytes_per_s / (1 + self._overlap))

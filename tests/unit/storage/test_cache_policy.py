@@ -131,6 +131,13 @@ def test_the_cache_does_not_grow_if_the_cpu_limits_the_flush(ledgers: int, peak:
     assert directory.peak <= 1.05 * peak
 
 
+@pytest.mark.parametrize(("adds_per_s", "flush_share"), [(2e6, 0.25), (5e6, 0.25), (40e6, 0.78)])
+def test_a_fast_disk_gathers_only_under_a_high_load(adds_per_s: float, flush_share: float) -> None:
+    directory = Directory(Disk(500e6, 50_000, is_fast=True), 1024 * MIB, ledgers=500)
+    directory.run(20, adds_per_s)
+    assert max(directory.flushes) == pytest.approx(flush_share * NORMAL, rel=0.05)
+
+
 def test_a_flush_gathers_pieces_that_are_worth_a_seek() -> None:
     directory = Directory(Disk(150e6, 1_200_000), 1024 * MIB, ledgers=200)
     directory.run(20, 50e6)
