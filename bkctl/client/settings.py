@@ -129,7 +129,7 @@ class ClientSettings(AccessSettings):
     bookie_id: str = ""
     """For `local-node`: the bookie that stores all ledgers (bookieId)."""
     weighted_by_disk: bool = False
-    """Choose bookies in proportion to their free disk space (diskWeightBasedPlacementEnabled)."""
+    """Choose bookies in proportion to their usable space (diskWeightBasedPlacementEnabled)."""
     weight_multiple_max: int = 3
     """The maximum weight of a bookie, as a multiple of the median.
 

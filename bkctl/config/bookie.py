@@ -268,6 +268,12 @@ class BookieSettings(SecuritySettings):
     """Leave other programs' files out of the disk usage: a disk's size is then the bookie's own files plus
     the free space. The standalone bookie and those of a local cluster set it.
     """
+    client_reserve_ratio: float = _setting("bkctl.clientReserveRatio", 0.05, low=0, high=0.5)
+    """The share of each disk that re-replication, decommissioning and rebalancing leave for clients.
+
+    By default, copies stop at a usage of 90 %, and clients at 95 %. With 0, copies may make the bookie
+    read-only.
+    """
     entry_log_room_bytes: int = _setting("bkctl.ledgerReserveBytes", -1)
     """A ledger directory with fewer free bytes is full. -1: its share of the write cache plus 64 MiB."""
     index_room_bytes: int = _setting("minUsableSizeForIndexFileCreation", 100 * MIB, low=0)

@@ -12,8 +12,7 @@ PARTS = ("live", "garbage", "moved", "retained", "journal", "index", "other", "f
 """They add up to its size. Each has a field `NAME_bytes`."""
 
 DEFAULT_THRESHOLD_RATIO = 0.95  # of diskUsageThreshold
-CLIENT_SHARE = 1 / 19
-"""The share of the space below the threshold that copies leave to clients. By default, they stop at 90 %."""
+_CLIENT_RESERVE_RATIO = 0.05  # the default of bkctl.clientReserveRatio
 
 _ASSUMED_RESERVE_BYTES = 160 << 20  # covers the default reserves of a ledger directory and a journal
 _TRUSTED_SHARE = 0.9  # of an estimate, which knows neither uneven directories nor unflushed entries
@@ -126,6 +125,6 @@ def estimate_capacity(total_bytes: int, free_bytes: int, *, is_writable: bool = 
     room_bytes = min(free_bytes, total_bytes) - floor_bytes if is_writable else 0
     usable_bytes, copy_bytes = (
         max(0, round(_TRUSTED_SHARE * (room_bytes - kept_bytes)))
-        for kept_bytes in (0, CLIENT_SHARE * max(0, total_bytes - floor_bytes))
+        for kept_bytes in (0, _CLIENT_RESERVE_RATIO * max(0, total_bytes))
     )
     return Capacity(total_bytes, free_bytes, usable_bytes, (copy_bytes,), is_estimate=True)

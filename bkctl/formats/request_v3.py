@@ -159,7 +159,9 @@ def encode_response(request: pb.Request, code: ResultCode, **fields: Any) -> byt
     inner = getattr(response, RESPONSE_FIELD[operation])
     inner.SetInParent()
     for name in inner.DESCRIPTOR.fields_by_name:
-        if name in fields:
+        if name == "capacity" and name in fields:  # a message cannot be assigned
+            inner.capacity.CopyFrom(fields.pop(name))
+        elif name in fields:
             setattr(inner, name, fields.pop(name))
         elif name == "status":
             inner.status = code.status

@@ -8,6 +8,7 @@ from bkctl.config.bookie import BookieSettings, scrub_window
 from bkctl.config.fields import is_auto, nominal
 from bkctl.config.memory_budget import MemoryBudget
 from bkctl.formats.bookie_identity import BookieIdentity
+from bkctl.formats.disk_parts import Capacity
 from bkctl.formats.ledger_identity import provisional_identity
 from bkctl.runtime.rate_limiter import RateLimiter
 from bkctl.server.admission.denial_check import DenialCheck
@@ -134,15 +135,16 @@ def new_read_processor(context: BookieContext, bookie: Bookie, successions: Succ
 
 
 def new_listener(
-    view: BookieView, bookie: Bookie, reads: ReadProcessor, successions: Successions, credentials: Credentials
+    view: BookieView,
+    bookie: Bookie,
+    reads: ReadProcessor,
+    successions: Successions,
+    credentials: Credentials,
+    capacity: Callable[[], Capacity],
 ) -> Listener:
-    def disk_space() -> tuple[int, int]:
-        space = view.disk_space()
-        return space.total_bytes, space.free_bytes
-
     settings = view.settings
     identity = BookieIdentity(view.bookie_id, view.instance_id or "")
-    v3 = RequestProcessorV3(bookie, reads, disk_space, identity, successions)
+    v3 = RequestProcessorV3(bookie, reads, capacity, identity, successions)
     requests = RequestProcessor(bookie, reads, v3, batch_read_bytes_max=settings.batch_read_bytes_max)
     interval_s = coalescing_interval_s(settings)
     coalescer = AddCoalescer(bookie, interval_s) if interval_s else None

@@ -6,6 +6,7 @@ from typing import Protocol
 
 from bkctl.config.bookie import BookieSettings
 from bkctl.config.memory_budget import MemoryBudget
+from bkctl.formats.disk_parts import Capacity
 from bkctl.formats.service_info import Endpoint
 from bkctl.metadata.store import MetadataStore
 from bkctl.security.tls import ReloadingContext
@@ -54,6 +55,9 @@ class RunningBookie(Protocol):
     statistics: BookieStatistics
     storage: LedgerStorage
     watchdog: DiskWatchdog
+
+    def capacity(self) -> Capacity:
+        """Return what the bookie still accepts."""
 
     async def flush(self) -> None:
         """Take a checkpoint. Raises OSError or CorruptDataError."""

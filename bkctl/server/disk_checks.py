@@ -6,10 +6,12 @@ from contextlib import suppress
 from functools import partial
 
 from bkctl.config.bookie import BookieSettings
+from bkctl.formats.disk_parts import Capacity
 from bkctl.formats.small_files import LogMark
 from bkctl.runtime import running_time
 from bkctl.runtime.tasks import wait_for
 from bkctl.server.bookie import Bookie
+from bkctl.server.capacity import DirectoryLoad, capacity_of, index_share_of
 from bkctl.server.directories.directory_set import DirectorySet
 from bkctl.server.directories.isolation import FailureIsolation
 from bkctl.server.disk_monitor import DirectoryReport, DirectoryState
@@ -20,6 +22,7 @@ from bkctl.server.gc.pressure import disks_by_path
 from bkctl.server.integrity.unclean_shutdown import mark_dirty
 from bkctl.server.mode import BookieMode
 from bkctl.server.tasks import Spawn
+from bkctl.storage.directory_storage import DirectoryStorage
 from bkctl.storage.journal.writer import Journal
 from bkctl.storage.pools import Cancel, run_in, start_in
 
@@ -63,6 +66,30 @@ class DiskChecks:
         self._due = asyncio.Event()
         self._wanted = asyncio.Event()  # the check in progress is outdated
         self._dirty_marked = False
+        self._adds = bookie.statistics.adds
+        self._seen_bytes = self._flushed_bytes()  # when the check that made the current reports began
+
+    def capacity(self) -> Capacity:
+        """Return what the bookie still accepts, by the last check and the adds that it has not seen."""
+        loads = [
+            DirectoryLoad(each.added_bytes - self._seen_bytes.get(each, 0), garbage_bytes)
+            for each, garbage_bytes in zip(
+                self._storage.directories, self._collector.reclaimable_bytes(), strict=True
+            )
+        ]
+        return capacity_of(
+            self._settings,
+            self._collector.policy,
+            self._directories.disks.monitor.ledger_space(),
+            self._policy.reports,
+            loads,
+            index_share=index_share_of(self._adds.size_bytes, self._adds.latency.count),
+            is_writable=not self._policy.reasons,
+            lacks_only_space=self._policy.lacks_only_space,
+        )
+
+    def _flushed_bytes(self) -> dict[DirectoryStorage, int]:
+        return {each: each.added_bytes - each.unflushed_bytes for each in self._storage.directories}
 
     def request(self) -> None:
         """Check the disks now, and discard the result of a check in progress."""
@@ -88,12 +115,14 @@ class DiskChecks:
         """Check the disks once. Journal backups are deleted before they can make the bookie read-only."""
         self._due.clear()
         self._wanted.clear()
+        flushed_bytes = self._flushed_bytes()
         if (reports := await self._check()) is None:
             return
         if short := self._adapt_journals(reports):
             is_full = any(report.state is DirectoryState.FULL for report in reports)
             if await self._trim_backups(short, waits=is_full) and (reports := await self._check()) is None:
                 return
+        self._seen_bytes = flushed_bytes
         self.apply(reports)
 
     def _add_rate_max(self) -> float:

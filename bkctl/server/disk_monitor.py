@@ -43,7 +43,7 @@ from bkctl.formats.disk_reserve import resume_bytes
 from bkctl.formats.journal import RECORD_BYTES_MAX
 from bkctl.formats.small_files import SMALL_FILE_BYTES_MAX
 from bkctl.server.directories.threads import DirectoryThreads
-from bkctl.server.own_files import FileSizes, bytes_on_devices, measure_files
+from bkctl.server.own_files import FileSizes, bytes_on_devices, measure_files, stat_files
 from bkctl.storage.fs import Fs, read_file
 from bkctl.storage.mounts import FileSystem, Pool, Space, file_system_of, pools_of
 
@@ -90,7 +90,8 @@ class DirectoryReport:
     `usage` ranges from 0 to 1. `reason` explains why the directory rejects adds, and is empty otherwise.
     `recovery_adds` is True if it has space for recovery adds, which even a full directory may accept.
     `device` identifies its pool of space, in which the bookie's other ZFS datasets hold `sibling_bytes` that
-    `total_bytes` omits. `journal_bytes` is the size of a journal directory's files.
+    `total_bytes` omits. `journal_bytes` is the size of a journal directory's files, and `transient_bytes`
+    that of those whose deletion frees space, because they are not also entry logs.
     """
 
     path: str
@@ -104,6 +105,7 @@ class DirectoryReport:
     device: int = 0
     journal_bytes: int = 0
     sibling_bytes: int = 0
+    transient_bytes: int = 0
 
     @property
     def usage(self) -> float:
@@ -221,13 +223,13 @@ class DiskMonitor:
     def _measure(self, path: str, role: DirectoryRole) -> DirectoryReport:
         if path in self._offline:
             return DirectoryReport(path, role, DirectoryState.OFFLINE, 0, 0, 0, recovery_adds=False)
-        trouble, journal_bytes = None, 0
+        trouble, journal_bytes, transient_bytes = None, 0, 0
         try:
             trouble = self._run(self._missing, path)
             total, usable = self._run(self._measure_space, path)
             trouble = trouble or self._run(self._unusable, path)
             if role is DirectoryRole.JOURNAL:
-                journal_bytes = self._run(_journal_bytes, path)
+                journal_bytes, transient_bytes = self._run(_journal_bytes, path)
         except OSError as error:
             total, usable = 0, 0
             trouble = trouble or f"cannot be read: {error.strerror or error}"
@@ -239,7 +241,14 @@ class DiskMonitor:
                 path, role, DirectoryState.FAILED, total, usable, 0, reason, recovery_adds=False
             )
         return DirectoryReport(
-            path, role, DirectoryState.WRITABLE, total, usable, 0, journal_bytes=journal_bytes
+            path,
+            role,
+            DirectoryState.WRITABLE,
+            total,
+            usable,
+            0,
+            journal_bytes=journal_bytes,
+            transient_bytes=transient_bytes,
         )
 
     def _with_pool(self, report: DirectoryReport, pools: Mapping[str, Pool]) -> DirectoryReport:
@@ -361,10 +370,10 @@ def _identity(path: str) -> tuple[int, int] | None:
     return found.st_dev, found.st_ino
 
 
-def _journal_bytes(path: str) -> int:
-    """Return the size of a journal directory's files, without the ledger directories that may share it."""
-    files = measure_files(os.path.join(path, "current"), lambda name: name.endswith(".txn"))
-    return sum(files.values())
+def _journal_bytes(path: str) -> tuple[int, int]:
+    """Return the size of a directory's journal files, and that of those which have no second name."""
+    files = [*stat_files(os.path.join(path, "current"), lambda name: name.endswith(".txn"))]
+    return sum(each.st_size for each in files), sum(each.st_size for each in files if each.st_nlink == 1)
 
 
 def _mib(size_bytes: float) -> str:

@@ -25,6 +25,7 @@ from pathlib import Path
 
 from bkctl.config.bookie import BookieSettings
 from bkctl.config.memory_budget import MemoryBudget, plan_memory
+from bkctl.formats.disk_parts import Capacity
 from bkctl.formats.service_info import (
     BOOKIE_RPC,
     HOST_PROPERTY,
@@ -228,7 +229,9 @@ class BookieServer:
         self.statistics = self.bookie.statistics
         self.successions: Successions = Successions(self.bookie, self.deletions, self.flush, tasks.spawn)
         self.reads = assembly.new_read_processor(context, self.bookie, self.successions)
-        self.listener = assembly.new_listener(view, self.bookie, self.reads, self.successions, credentials)
+        self.listener = assembly.new_listener(
+            view, self.bookie, self.reads, self.successions, credentials, self.capacity
+        )
 
         registration = RegistrationManager(store.tree, store.root, on_failure=tasks.fail)
         self.mode = BookieMode(settings, policy, self.bookie, StatePublisher(registration))
@@ -293,6 +296,10 @@ class BookieServer:
         )
         self.collector.on_freed.append(self.disk_checks.request_after_current)
         self._follow_directories()
+
+    def capacity(self) -> Capacity:
+        """Return what the bookie still accepts."""
+        return self.disk_checks.capacity()
 
     async def flush(self) -> None:
         """Take a checkpoint; see `CheckpointSchedule.take`."""

@@ -1,7 +1,7 @@
 """Measures the space that a bookie's own files take."""
 
 import os
-from collections.abc import Callable, Container, Iterable
+from collections.abc import Callable, Container, Iterable, Iterator
 from contextlib import suppress
 
 FileSizes = dict[tuple[int, int], int]
@@ -10,13 +10,15 @@ FileSizes = dict[tuple[int, int], int]
 
 def measure_files(directory: str, is_counted: Callable[[str], bool] = lambda _name: True) -> FileSizes:
     """Return the sizes of the files below a directory, without following symbolic links. Blocks."""
-    sizes = {}
+    return {(each.st_dev, each.st_ino): each.st_size for each in stat_files(directory, is_counted)}
+
+
+def stat_files(directory: str, is_counted: Callable[[str], bool]) -> Iterator[os.stat_result]:
+    """Yield the status of the files that `measure_files` counts. Blocks."""
     for parent, _, names in os.walk(directory):
         for name in filter(is_counted, names):
             with suppress(FileNotFoundError):  # the bookie has just deleted it
-                status = os.lstat(os.path.join(parent, name))
-                sizes[status.st_dev, status.st_ino] = status.st_size
-    return sizes
+                yield os.lstat(os.path.join(parent, name))
 
 
 def bytes_on_devices(devices: Container[int], directories: Iterable[FileSizes]) -> int:

@@ -54,6 +54,11 @@ class ReadOnlyPolicy:
         return not self._severe
 
     @property
+    def lacks_only_space(self) -> bool:
+        """Whether each reason for being read-only is a full directory."""
+        return self.reasons <= {each.reason for each in self.reports if each.state is DirectoryState.FULL}
+
+    @property
     def _measured(self) -> list[DirectoryReport]:
         return [report for report in self.reports if report.state is not DirectoryState.OFFLINE]
 

@@ -279,6 +279,8 @@ async def test_bookie_reports_its_disk_space(cluster: JavaCluster) -> None:
             disk = shutil.disk_usage(bookie.directory)
             assert total == disk.total
             assert abs(free - disk.free) < 10 * KIB * MIB  # other processes write meanwhile
+            capacity = await client.pool.channel(bookie.name).capacity()
+            assert (capacity.total_bytes, capacity.is_estimate) == (total, True)
 
 
 async def test_bookie_lists_the_entries_it_stores(cluster: JavaCluster) -> None:

@@ -20,6 +20,7 @@ from bkctl.formats import journal as journal_format
 from bkctl.formats import request_v2 as v2
 from bkctl.formats.availability import Availability
 from bkctl.formats.bookie_identity import BookieIdentity
+from bkctl.formats.disk_parts import estimate_capacity
 from bkctl.formats.entry import HEADER
 from bkctl.formats.request_v2 import RECOVERY_ADD, frames_in
 from bkctl.formats.result_code import error_from_rc
@@ -387,7 +388,10 @@ class BookieNode:
             reads = _CheckedReads(self.bookie)
             reads.node = self
             v3 = RequestProcessorV3(
-                self.bookie, reads, lambda: (1 << 40, 1 << 39), BookieIdentity(self.bookie_id)
+                self.bookie,
+                reads,
+                lambda: estimate_capacity(1 << 40, 1 << 39),
+                BookieIdentity(self.bookie_id),
             )
             self._requests = RequestProcessor(self.bookie, reads, v3, batch_read_bytes_max=_FRAME_BYTES_MAX)
             self._peer_memory = MemoryLimiter()

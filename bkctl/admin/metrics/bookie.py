@@ -201,6 +201,10 @@ class BookieMetrics:
                 out.gauge("bkctl_directory_offline", status.state is ServiceState.OFFLINE, labels)
                 out.gauge("bkctl_directory_restoring", status.state is ServiceState.RESTORING, labels)
         directories = server.storage.directories
+        capacity = server.capacity()
+        out.gauge("bkctl_capacity_usable_bytes", capacity.usable_bytes)
+        out.gauge("bkctl_capacity_copy_bytes", capacity.copy_bytes)
+        out.gauge("bkctl_capacity_reclaimable_bytes", capacity.reclaimable_bytes)
         out.gauge("bookie_ledger_num_dirs", len(directories))
         out.gauge("bookie_ledger_writable_dirs", sum(d.accepts_adds for d in directories))
 

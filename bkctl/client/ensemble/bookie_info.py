@@ -1,4 +1,4 @@
-"""Orders bookies by free disk space, for disk-weighted placement.
+"""Orders bookies by the space that they still accept, for disk-weighted placement.
 
 Source: upstream BookieInfoReader.
 """
@@ -19,7 +19,7 @@ _RETRY_S = 60.0  # after a failed request
 
 
 class BookieInfoReader:
-    """Caches the free disk space of bookies. A bookie that has never responded counts as the fullest."""
+    """Caches the usable space of bookies. A bookie that has never responded counts as the fullest."""
 
     def __init__(
         self, pool: BookiePool, settings: ClientSettings, draw: Callable[[], float] = random.random
@@ -32,7 +32,7 @@ class BookieInfoReader:
         self._due_s: dict[BookieId, float] = {}
 
     async def order(self, bookies: list[BookieId]) -> list[BookieId]:
-        """Return the bookies in a random order that is weighted by free disk space."""
+        """Return the bookies in a random order that is weighted by usable and reclaimable space."""
         now = asyncio.get_running_loop().time()
         await self._refresh([b for b in bookies if self._due_s.get(b, 0) <= now])
         weight = weights({b: self._free.get(b, 0) for b in bookies}, self._multiple_max)
@@ -46,8 +46,8 @@ class BookieInfoReader:
         self._due_s[bookie_id] = now + _RETRY_S
         try:
             async with running_time.timeout(_TIMEOUT_S):
-                _total, free = await self._pool.channel(bookie_id).bookie_info()
+                capacity = await self._pool.channel(bookie_id).capacity()
         except (BookKeeperError, TimeoutError):
             return
-        self._free[bookie_id] = free
+        self._free[bookie_id] = max(1, capacity.usable_bytes + capacity.reclaimable_bytes)  # 0 is unknown
         self._due_s[bookie_id] = now + self._interval_s

@@ -43,7 +43,7 @@ from bkctl.server.gc.policy import CompactionType, GcPolicy
 from bkctl.server.gc.pressure import Disk, disks_by_path
 from bkctl.server.gc.schedule import Schedule, now_s
 from bkctl.server.gc.searches import Scope, Searches
-from bkctl.server.gc.space import DirectorySpace, disk_uses
+from bkctl.server.gc.space import DirectorySpace, disk_uses, reclaimable_bytes
 from bkctl.server.gc.status import GcCounters, GcPhase, GcStatus
 from bkctl.server.gc.survey import Survey
 from bkctl.server.gc.sweeper import Shared
@@ -121,6 +121,7 @@ class GarbageCollector:
         self._deleted, self._moved = Searches(), Searches()
         self._reports: Sequence[DirectoryReport] = ()
         self._disks: Mapping[str, Disk] = {}
+        self._reclaimable: Sequence[int] | None = None
         self._changed = asyncio.Event()  # the next collection may be due earlier
         self._search_took_s = 0.0
         self._added_bytes = 0  # at the last search
@@ -163,6 +164,7 @@ class GarbageCollector:
     def update_disks(self, reports: Sequence[DirectoryReport]) -> None:
         """Adapt to the result of a disk check."""
         self._reports, self._disks = reports, disks_by_path(self.policy, reports)
+        self._reclaimable = None
         self._shared.load.sample()
         for worker, paths in zip(self._workers, self._paths, strict=True):
             worker.update_disks(*map(self._disks.get, paths))
@@ -173,6 +175,16 @@ class GarbageCollector:
     def copied_bytes_per_s(self) -> float:
         """The rate at which the slowest directory copies entries."""
         return min((worker.copy_rate.bytes_per_s for worker in self._online_workers), default=math.inf)
+
+    def reclaimable_bytes(self) -> Sequence[int]:
+        """Return the garbage that each directory frees by itself. It is summed once for each disk check."""
+        if self._reclaimable is None:
+            known = ((worker.state, worker.sweeper.survey) for worker in self._workers)
+            self._reclaimable = [
+                reclaimable_bytes(self.policy, state, survey) if state and survey else 0
+                for state, survey in known
+            ]
+        return self._reclaimable
 
     def add_rate_max(self) -> float:
         """Return the limit on adds, which applies only while space can be expected to return."""

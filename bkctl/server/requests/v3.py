@@ -23,6 +23,7 @@ from bkctl.errors import (
 )
 from bkctl.formats import request_v3 as v3
 from bkctl.formats.bookie_identity import BookieIdentity
+from bkctl.formats.disk_parts import Capacity
 from bkctl.formats.entry import HEADER_BYTES, LAC_HEADER
 from bkctl.formats.ledger_identity import is_well_formed
 from bkctl.formats.pb import wire_pb2 as pb
@@ -40,8 +41,6 @@ AUTH_DISABLED = "AuthDisabledPlugin"
 _KEPT_BYTES_MAX = 128  # limit for a master key or explicit LAC, which stays in memory with its ledger
 _REQUEST_BYTES_MAX = 512  # limit for a request that may have to wait; adds may be larger
 
-DiskSpace = Callable[[], tuple[int, int]]  # total and free bytes of the ledger directories
-
 
 class RequestProcessorV3:
     """Processes the decoded version 3 requests of every connection.
@@ -53,7 +52,7 @@ class RequestProcessorV3:
         self,
         bookie: Bookie,
         reads: ReadProcessor,
-        disk_space: DiskSpace,
+        capacity: Callable[[], Capacity],
         identity: BookieIdentity,
         successions: Successions | None = None,
     ) -> None:
@@ -61,7 +60,7 @@ class RequestProcessorV3:
         self._identity = identity
         self._bookie = bookie
         self._reads = reads
-        self._disk_space = disk_space
+        self._capacity = capacity
         self._long_polls = LongPolls(bookie.lac_waiters, self._respond_to_poll)
         self._add_response = v3.AddResponseEncoder()
         self._operations: dict[int, Callable[[ReadPeer, pb.Request], object]] = {
@@ -297,12 +296,14 @@ class RequestProcessorV3:
 
     async def _info(self, request: pb.Request) -> dict[str, Any]:
         requested = request.getBookieInfoRequest.requested
-        total, free = self._disk_space()
-        found = {}
+        capacity = self._capacity()
+        found: dict[str, Any] = {}
         if requested & v3.TOTAL_DISK_CAPACITY:
-            found["totalDiskCapacity"] = total
+            found["totalDiskCapacity"] = capacity.total_bytes
         if requested & v3.FREE_DISK_SPACE:
-            found["freeDiskSpace"] = free
+            found["freeDiskSpace"] = capacity.free_bytes
+        if request.getBookieInfoRequest.capacity:
+            found["capacity"] = v3.capacity_message(capacity)
         return found
 
     async def _list(self, request: pb.Request) -> dict[str, Any]:

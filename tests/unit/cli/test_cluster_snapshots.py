@@ -10,6 +10,7 @@ from unittest.mock import patch
 import pytest
 
 from bkctl.errors import BookieHandleNotAvailableError, MetadataUnreachableError
+from bkctl.formats.disk_parts import Capacity
 from bkctl.monitoring.poller import ClusterPoller
 from bkctl.monitoring.recording import Recorder
 from bkctl.monitoring.snapshot import BookieState, GcStatistics, Replication, Space
@@ -151,9 +152,14 @@ def test_watching_shows_one_status_after_the_other(bkctl: Bkctl, cluster: FakeMo
 # -- df ------------------------------------------------------------------------------------------
 
 
+def reported(free_gib: int, total_gib: int = 1000, **figures: float) -> Space:
+    sizes = total_gib * GIB, free_gib * GIB
+    return Space(*sizes, Capacity(*sizes, max(0, free_gib - 50) * GIB, **figures))
+
+
 def sized(cluster: FakeMonitoredCluster, *free_gib: int) -> None:
     for number, free in enumerate(free_gib):
-        cluster.source.spaces[bookie_id(number)] = Space(1000 * GIB, free * GIB)
+        cluster.source.spaces[bookie_id(number)] = reported(free)
 
 
 def test_capacity_of_each_bookie_fullest_first(bkctl: Bkctl, cluster: FakeMonitoredCluster) -> None:
@@ -173,6 +179,9 @@ def test_capacity_of_each_bookie_fullest_first(bkctl: Bkctl, cluster: FakeMonito
         "bytes_per_day": None,
         "days_to_full": None,
         "error": None,
+        "reclaimable_bytes": 0,
+        "copy_bytes": 0,
+        "estimated": False,
     }
     assert rows[0]["usable_bytes"] == 0
     assert {"statistics", "replication", "ledger_ranges"}.isdisjoint(cluster.source.calls)
@@ -227,7 +236,7 @@ def recording(path: Path, age_ms: int, *free_gib: int, total_gib: int = 1000) ->
         source = FakeSource()
         source.add_bookies(len(free_gib))
         for number, free in enumerate(free_gib):
-            source.spaces[bookie_id(number)] = Space(total_gib * GIB, free * GIB)
+            source.spaces[bookie_id(number)] = reported(free, total_gib)
         collector = ClusterPoller(source, None, FakeClock(START_MS - age_ms))
         recorder = Recorder(path)
         recorder.record(await collector.refresh())
@@ -252,6 +261,27 @@ def test_days_to_full_come_from_a_recording(
     ]
     (row,) = items(bkctl, 0, "ClusterCapacityList", "df", "--since", str(path), "--by", "cluster")
     assert (row["bytes_per_day"], row["days_to_full"]) == (5 * GIB, 150.0)
+
+
+def test_garbage_is_no_growth(bkctl: Bkctl, cluster: FakeMonitoredCluster, tmp_path: Path) -> None:
+    cluster.tick_ms = 0
+    cluster.source.spaces[ONE] = reported(100, garbage_bytes=30 * GIB, reclaimable_bytes=30 * GIB)
+    path = recording(tmp_path / "r.jsonl", DAY_MS, 140)
+    row, *_ = items(bkctl, 0, "ClusterCapacityList", "df", "--baseline", str(path), "--sort", "name")
+    assert (row["bytes_per_day"], row["days_to_full"]) == (10 * GIB, 8.0)
+
+
+def test_bookies_without_a_report_get_an_estimate(bkctl: Bkctl, cluster: FakeMonitoredCluster) -> None:
+    cluster.source.spaces[ONE] = cluster.source.spaces[TWO] = Space(1000 * GIB, 150 * GIB)
+    cluster.source.spaces[THREE] = reported(60, threshold_ratio=0.8)
+    cluster.source.set_state(1, BookieState("ro"))
+    rows = items(bkctl, 0, "ClusterCapacityList", "df", "--sort", "name")
+    assert [(r["usable_bytes"], r["copy_bytes"], r["threshold_ratio"], r["estimated"]) for r in rows] == [
+        (90 * GIB, 45 * GIB, 0.95, True),
+        (0, 0, 0.95, True),
+        (10 * GIB, 0, 0.8, False),
+    ]
+    assert "the usable space of 2 bookies is estimated" in bkctl("cluster", "df").err
 
 
 def test_no_rate_is_made_up(bkctl: Bkctl, cluster: FakeMonitoredCluster, tmp_path: Path) -> None:

@@ -17,6 +17,7 @@ from bkctl.client.factory import client_settings, configure_process
 from bkctl.client.settings import ClientSettings
 from bkctl.config.bookie import load_bookie_settings
 from bkctl.errors import BadInputError, BookieHandleNotAvailableError, NotEnoughBookiesError
+from bkctl.formats.disk_parts import Capacity
 from bkctl.formats.rack_map import RACK_MAP_PATH
 from bkctl.metadata.api import Node, Watcher
 from bkctl.metadata.drivers.memory import MemoryTree
@@ -166,10 +167,10 @@ async def test_bookies_with_more_free_disk_get_more_ledgers() -> None:
         def __init__(self, free: int) -> None:
             self._free = free
 
-        async def bookie_info(self) -> tuple[int, int]:
+        async def capacity(self) -> Capacity:
             if not self._free:
                 raise BookieHandleNotAvailableError("gone")
-            return 1_000, self._free
+            return Capacity(1_000, 500, self._free - 80, reclaimable_bytes=80)
 
     class Pool:
         def channel(self, bookie_id: BookieId) -> Told:

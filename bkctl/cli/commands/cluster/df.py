@@ -15,13 +15,13 @@ from bkctl.cli.render import Column, Row, emit
 from bkctl.cli.standard_input import InputFile
 from bkctl.cli.traits import Traits
 from bkctl.errors import BadInputError, BookieHandleNotAvailableError, MetadataUnreachableError
+from bkctl.formats.disk_parts import DEFAULT_THRESHOLD_RATIO
 from bkctl.runtime.connection_errors import TIMEOUT_REASON, describe_unresponsive
-from bkctl.runtime.text import format_bytes, format_percent
+from bkctl.runtime.text import count_of, format_bytes, format_percent
 
 if TYPE_CHECKING:
     from bkctl.monitoring.snapshot import Bookie, Snapshot
 
-THRESHOLD_RATIO = 0.95  # BookKeeper's default of diskUsageThreshold; fuller bookies are read-only
 RATE_SPAN_MS_MIN = 3_600_000  # a rate needs a recording of at least this length
 _DAY_MS = 86_400_000
 _TOTAL = "total"
@@ -39,7 +39,7 @@ class By(enum.StrEnum):
 class _Use:
     """The disk usage of one bookie or of a group of bookies. Unknown values are None.
 
-    `usable_bytes` is the space left below the threshold, and `bytes_per_day` is the growth rate.
+    `bytes_per_day` is the growth rate without garbage. `Capacity` describes the other figures.
     """
 
     name: str
@@ -50,6 +50,10 @@ class _Use:
     usable_bytes: int | None = None
     bytes_per_day: float | None = None
     error: str | None = None
+    reclaimable_bytes: int | None = None
+    copy_bytes: int | None = None
+    threshold_ratio: float = DEFAULT_THRESHOLD_RATIO
+    estimated: bool = False
 
     @property
     def used_ratio(self) -> float | None:
@@ -62,7 +66,7 @@ class _Use:
         """Days until the threshold; None if unknown, or if the use does not grow."""
         if self.usable_bytes is None or self.bytes_per_day is None or self.bytes_per_day <= 0:
             return None
-        return round(self.usable_bytes / self.bytes_per_day, 1)
+        return round((self.usable_bytes + (self.reclaimable_bytes or 0)) / self.bytes_per_day, 1)
 
 
 def _growth(bytes_per_day: float) -> str:
@@ -83,6 +87,9 @@ def _columns(*, with_rates: bool) -> list[Column]:
         Column("bytes_per_day", wide=not with_rates, text=_growth),
         Column("days_to_full", wide=not with_rates),
         Column("error", wide=True),
+        Column("reclaimable_bytes", wide=True, text=format_bytes),
+        Column("copy_bytes", wide=True, text=format_bytes),
+        Column("estimated", wide=True),
     ]
 
 
@@ -106,9 +113,12 @@ def df(
     `bkctl cluster df --baseline yesterday.jsonl`
 
     The fullest bookie is listed first. A bookie reports the sum of its ledger directories, so bookies that
-    share a disk report the same bytes. `usable` is the space left until bookies become read-only, by default
-    at 95 %. Racks come from Pulsar's mapping in the metadata store. With --baseline, the rows also show the
-    growth rate and the days until the disks are full.
+    share a disk report the same bytes. Racks come from Pulsar's mapping in the metadata store.
+
+    `usable` is what a bookie accepts before it becomes read-only, given its threshold, its reserves and its
+    fullest directory. With -o wide, `reclaimable` is what garbage collection can add, and `copy` is what
+    re-replication may use. The figures are estimates for Apache BookKeeper and earlier releases. With
+    --baseline, the rows also show the growth rate and the days until the disks are full.
 
     Exit code 6: the metadata store is unavailable, or no bookie responds.
     """
@@ -121,6 +131,8 @@ def df(
     uses = [_use_of(bookie, snapshot, earlier) for bookie in snapshot.bookies]
     columns = _columns(with_rates=since is not None)
     emit("ClusterCapacityList", _rows(_grouped(uses, snapshot, racks, by)), columns)
+    if estimated := sum(use.estimated for use in uses):
+        note(f"the usable space of {count_of(estimated, 'bookie')} is estimated from the default settings")
     reasons = {use.name: use.error or TIMEOUT_REASON for use in uses if use.total_bytes is None}
     if reasons:
         note(f"the sums are incomplete: {describe_unresponsive(reasons)}")
@@ -157,7 +169,7 @@ async def _poll_bookies(*, with_racks: bool) -> "tuple[Snapshot, Mapping[str, st
 
 
 def _use_of(bookie: "Bookie", snapshot: "Snapshot", earlier: "Snapshot | None") -> _Use:
-    space = bookie.space.value
+    space = bookie.capacity
     if space is None:
         error = bookie.unreachable_reason or (
             "not registered" if bookie.state == "lost" else "no response yet"
@@ -165,12 +177,26 @@ def _use_of(bookie: "Bookie", snapshot: "Snapshot", earlier: "Snapshot | None") 
         return _Use(bookie.bookie_id, bookie.condition, 1, error=error)
     rate = None
     before = None if earlier is None else earlier.bookie(bookie.bookie_id)
-    then = None if before is None else before.space.value
+    then = None if before is None else before.capacity
     # If the total has changed, the bookie has other disks now.
     if earlier is not None and then is not None and then.total_bytes == space.total_bytes:
-        rate = (then.free_bytes - space.free_bytes) * _DAY_MS / (snapshot.taken_ms - earlier.taken_ms)
-    usable = max(0, space.free_bytes - round(space.total_bytes * (1 - THRESHOLD_RATIO)))
-    return _Use(bookie.bookie_id, bookie.condition, 1, space.total_bytes, space.free_bytes, usable, rate)
+        grown_bytes = then.free_bytes - space.free_bytes
+        if not (then.is_estimate or space.is_estimate):
+            grown_bytes -= space.garbage_bytes - then.garbage_bytes
+        rate = grown_bytes * _DAY_MS / (snapshot.taken_ms - earlier.taken_ms)
+    return _Use(
+        bookie.bookie_id,
+        bookie.condition,
+        1,
+        space.total_bytes,
+        space.free_bytes,
+        space.usable_bytes,
+        rate,
+        reclaimable_bytes=space.reclaimable_bytes,
+        copy_bytes=space.copy_bytes,
+        threshold_ratio=space.threshold_ratio,
+        estimated=space.is_estimate,
+    )
 
 
 def _grouped(
@@ -189,7 +215,7 @@ def _grouped(
 
 
 def _together(name: str, uses: "list[_Use]") -> _Use:
-    """Add up the known values. The sum has a growth rate only if every bookie has one."""
+    """Add up the known values. The sum has the lowest threshold, and a growth rate if all have one."""
     reported = [use for use in uses if use.total_bytes is not None and use.free_bytes is not None]
     states = {word: sum(use.state == word for use in uses) for word in ("rw", "ro", "down", "lost")}
     rates = [use.bytes_per_day for use in reported if use.bytes_per_day is not None]
@@ -201,6 +227,10 @@ def _together(name: str, uses: "list[_Use]") -> _Use:
         sum(use.free_bytes or 0 for use in reported) if reported else None,
         sum(use.usable_bytes or 0 for use in reported) if reported else None,
         sum(rates) if rates and len(rates) == len(reported) else None,
+        reclaimable_bytes=sum(use.reclaimable_bytes or 0 for use in reported) if reported else None,
+        copy_bytes=sum(use.copy_bytes or 0 for use in reported) if reported else None,
+        threshold_ratio=min((use.threshold_ratio for use in reported), default=DEFAULT_THRESHOLD_RATIO),
+        estimated=any(use.estimated for use in reported),
     )
 
 
@@ -225,8 +255,11 @@ def _row(use: _Use) -> Row:
         "free_bytes": use.free_bytes,
         "used_ratio": use.used_ratio,
         "usable_bytes": use.usable_bytes,
-        "threshold_ratio": THRESHOLD_RATIO,
+        "threshold_ratio": use.threshold_ratio,
         "bytes_per_day": None if use.bytes_per_day is None else round(use.bytes_per_day),
         "days_to_full": use.days_to_full,
         "error": use.error,
+        "reclaimable_bytes": use.reclaimable_bytes,
+        "copy_bytes": use.copy_bytes,
+        "estimated": use.estimated,
     }

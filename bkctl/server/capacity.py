@@ -1,0 +1,177 @@
+"""Computes what a bookie still accepts. Performs no I/O.
+
+The *room* of a pool of space is its free space above the threshold and the reserves (see `disk_monitor`),
+less the entries that the last disk check has not seen. Old journal files count as room, because they are
+deleted before a disk fills up. An index on a pool of its own limits its ledger directory.
+
+Ledgers spread evenly over the directories, so the pool with the least room for each directory limits the
+clients, unless readOnlyModeOnAnyDiskFullEnabled is false. Copies leave bkctl.clientReserveRatio of each pool
+to the clients. The programs that copy keep to that limit. The bookie cannot enforce it, because the recovery
+of a ledger sends the same requests.
+
+Source: none. Upstream reports only the total and the free bytes.
+"""
+
+from collections import Counter
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+
+from bkctl.config.bookie import BookieSettings
+from bkctl.formats.disk_parts import Capacity
+from bkctl.server.disk_monitor import DirectoryReport, DirectoryRole, DiskSpace
+from bkctl.server.gc.policy import GcPolicy
+from bkctl.server.gc.pressure import Disk, disks_by_path, file_systems
+
+_INDEX_BYTES_PER_ENTRY = 24  # a key and a location
+_ASSUMED_ENTRY_BYTES = 1024
+_ASSUMED_ENTRIES = 1024  # the weight of that size, so that a few small adds do not decide
+
+
+@dataclass(frozen=True, slots=True)
+class DirectoryLoad:
+    """What a disk check does not show about a ledger directory.
+
+    Attributes:
+        pending_bytes: The entries that were unflushed when the check began, or have arrived since.
+        garbage_bytes: What garbage collection frees by itself as the disk fills up.
+    """
+
+    pending_bytes: int = 0
+    garbage_bytes: int = 0
+
+
+@dataclass(frozen=True, slots=True)
+class _Room:
+    """The room of one pool, which is negative beyond its limit. Copies may not use `kept_bytes` of it."""
+
+    size_bytes: float
+    kept_bytes: float
+    garbage_bytes: int
+    is_full: bool
+
+    def left(self, *, for_copies: bool, collected: bool) -> float:
+        freed_bytes = self.garbage_bytes if collected else 0
+        if self.is_full and not freed_bytes:
+            return 0
+        return max(0, self.size_bytes + freed_bytes - (self.kept_bytes if for_copies else 0))
+
+
+def index_share_of(added_bytes: int, adds: int) -> float:
+    """Return the expected bytes of index for each byte of entries, after these adds."""
+    entry_bytes = (added_bytes + _ASSUMED_ENTRIES * _ASSUMED_ENTRY_BYTES) / (adds + _ASSUMED_ENTRIES)
+    return _INDEX_BYTES_PER_ENTRY / entry_bytes
+
+
+def capacity_of(
+    settings: BookieSettings,
+    policy: GcPolicy,
+    space: DiskSpace,
+    reports: Sequence[DirectoryReport],
+    loads: Sequence[DirectoryLoad],
+    *,
+    index_share: float,
+    is_writable: bool,
+    lacks_only_space: bool,
+) -> Capacity:
+    """Return the capacity of a bookie.
+
+    Args:
+        loads: One for each ledger directory.
+        index_share: The result of `index_share_of`.
+        lacks_only_space: Whether full directories are the only reasons for being read-only, if there are any.
+    """
+    pools = _Pools(settings, policy, reports, loads, index_share)
+    usable_bytes = pools.usable_bytes(collected=False) if is_writable else 0
+    now, later = (pools.accepted(for_copies=True, collected=collected) for collected in (False, True))
+    later_bytes = pools.usable_bytes(collected=True) if lacks_only_space else 0
+    distinct = [*dict.fromkeys(pools.of_directories)]
+    copy_bytes = tuple(now.get(pool, 0) if usable_bytes else 0 for pool in distinct)
+    return Capacity(
+        space.total_bytes,
+        space.free_bytes,
+        usable_bytes,
+        copy_bytes,
+        tuple(map(distinct.index, pools.of_directories)),
+        reclaimable_bytes=later_bytes - usable_bytes if later_bytes else 0,
+        reclaimable_copy_bytes=sum(later.values()) - sum(copy_bytes) if later_bytes else 0,
+        garbage_bytes=sum(load.garbage_bytes for load in loads),
+        threshold_ratio=policy.usage_max,
+    )
+
+
+class _Pools:
+    """The pools of one bookie, by device. A directory that is out of service has the pool None."""
+
+    def __init__(
+        self,
+        settings: BookieSettings,
+        policy: GcPolicy,
+        reports: Sequence[DirectoryReport],
+        loads: Sequence[DirectoryLoad],
+        index_share: float,
+    ) -> None:
+        self._stops_at_first = settings.read_only_on_any_disk_full
+        self._index_share = index_share
+        groups, disks = file_systems(reports), disks_by_path(policy, reports)
+        devices = {report.path: report.device for group in groups for report in group}
+        self.of_directories: list[int | None] = []
+        self._in_service: list[tuple[int, int]] = []  # the pools of each directory and of its index
+        pending, garbage = Counter[int](), Counter[int]()
+        indexes = settings.index_directories or settings.ledger_directories
+        for path, index_path, load in zip(settings.ledger_directories, indexes, loads, strict=True):
+            if path not in devices or index_path not in devices:
+                self.of_directories.append(None)
+                continue
+            self.of_directories.append(devices[path])
+            self._in_service.append((devices[path], devices[index_path]))
+            pending[devices[path]] += load.pending_bytes
+            pending[devices[index_path]] += int(index_share * load.pending_bytes)
+            garbage[devices[path]] += load.garbage_bytes
+        self._rooms = {
+            pool: _room(settings, policy, disks[group[0].path], group, pending[pool], garbage[pool])
+            for pool, group in ((group[0].device, group) for group in groups)
+        }
+
+    def accepted(self, *, for_copies: bool, collected: bool) -> Mapping[int | None, int]:
+        """Return the entries that fit into each pool with ledger directories, now or once `collected`."""
+        left = {
+            pool: room.left(for_copies=for_copies, collected=collected) for pool, room in self._rooms.items()
+        }
+        indexes = Counter(index for _, index in self._in_service)
+        accepted: dict[int | None, int] = {pool: int(left[pool]) for pool, _ in self._in_service}
+        for pool, index in self._in_service:
+            if index != pool:
+                directory_bytes = left[index] / indexes[index] / self._index_share
+                accepted[pool] = min(accepted[pool], int(directory_bytes * self.of_directories.count(pool)))
+        return accepted
+
+    def usable_bytes(self, *, collected: bool) -> int:
+        """Return what clients can add to all directories together."""
+        accepted = self.accepted(for_copies=False, collected=collected)
+        if any(room.is_full for pool, room in self._rooms.items() if pool not in accepted):
+            return 0  # a journal or an index
+        if not self._stops_at_first:
+            return sum(accepted.values())
+        shares = (size_bytes // self.of_directories.count(pool) for pool, size_bytes in accepted.items())
+        return min(shares, default=0) * len(self._in_service)
+
+
+def _room(
+    settings: BookieSettings,
+    policy: GcPolicy,
+    disk: Disk,
+    reports: Sequence[DirectoryReport],
+    pending_bytes: int,
+    garbage_bytes: int,
+) -> _Room:
+    size_bytes = disk.usable_bytes - disk.floor_bytes - pending_bytes
+    # If the reserves take most of a disk, a share of its size would leave nothing for copies.
+    kept_bytes = settings.client_reserve_ratio * min(disk.total_bytes, 2 * disk.capacity_bytes)
+    if journals := [report for report in reports if report.role is DirectoryRole.JOURNAL]:
+        # On a disk that is almost full, a journal keeps its preallocation and a short file.
+        file_bytes = min(disk.journal_bytes, 2 * policy.journal_preallocate_bytes)
+        size_bytes += sum(report.transient_bytes for report in journals)
+        size_bytes -= len(journals) * max(file_bytes, policy.journal_preallocate_bytes)
+        if kept_bytes:  # until a checkpoint ends, its entries are stored twice
+            kept_bytes = max(kept_bytes, disk.working_bytes)
+    return _Room(size_bytes, kept_bytes, garbage_bytes, disk.is_full)
