@@ -32,11 +32,13 @@ async def replication_components(
     *,
     read_share: float = 0,
     placement: Placement | None = None,
+    ignore_space: bool = False,
 ) -> AsyncIterator[ReplicationComponents]:
     """Create the components and their connection pools. The client stays open afterwards.
 
     The `evacuating` bookies receive no replicas. `read_share` is the fraction of entries that checks read to
-    detect corruption. With `placement`, fragments that violate the placement policy are moved too.
+    detect corruption. With `placement`, fragments that violate the placement policy are moved too. With
+    `ignore_space`, copies also start where they do not fit.
 
     Raises RefusedError if bookies are evacuated and the placement settings cannot be honoured.
     """
@@ -53,10 +55,18 @@ async def replication_components(
     checker = LedgerChecker(client, lists, read_share)
     bookie_check = BookieCheck(client, checker, placement)
     fragment_replicator = FragmentReplicator(
-        client, bookie_check, EntryCopier(pool, client.chooser, settings), throttle, evacuating
+        client,
+        bookie_check,
+        EntryCopier(pool, client.chooser, settings),
+        throttle,
+        evacuating,
+        ignore_space=ignore_space,
     )
     try:
         yield ReplicationComponents(client, checker, bookie_check, fragment_replicator)
     finally:
-        await pool.close()
-        await lists.close()
+        try:
+            await fragment_replicator.budget.close()
+        finally:
+            await pool.close()
+            await lists.close()

@@ -104,17 +104,28 @@ class Capacity:
         """What copies may take from all pools together."""
         return sum(self.pool_copy_bytes)
 
+    @property
+    def reclaimable_pool_bytes(self) -> int:
+        """What garbage collection can add to each of `pool_copy_bytes`, if the garbage is spread evenly."""
+        return self.reclaimable_copy_bytes // len(self.pool_copy_bytes)
+
+    def after_collection(self) -> "Capacity":
+        """Return this capacity with its garbage counted as space for copies."""
+        pools = tuple(each + self.reclaimable_pool_bytes for each in self.pool_copy_bytes)
+        return replace(self, pool_copy_bytes=pools, reclaimable_copy_bytes=0)
+
     def copy_bytes_for(self, ledger_id: int) -> int:
         """Return what a copy of this ledger may take. Its id determines its directory."""
-        return self.pool_copy_bytes[self._pool_of(ledger_id)]
+        return self.pool_copy_bytes[self.pool_of(ledger_id)]
 
     def after_copy(self, ledger_id: int, size_bytes: int) -> "Capacity":
         """Return this capacity with less room for further copies. The other figures are unchanged."""
         left = [*self.pool_copy_bytes]
-        left[self._pool_of(ledger_id)] = max(0, self.copy_bytes_for(ledger_id) - size_bytes)
+        left[self.pool_of(ledger_id)] = max(0, self.copy_bytes_for(ledger_id) - size_bytes)
         return replace(self, pool_copy_bytes=tuple(left))
 
-    def _pool_of(self, ledger_id: int) -> int:
+    def pool_of(self, ledger_id: int) -> int:
+        """Return the position in `pool_copy_bytes` for a ledger."""
         return self.directory_pools[ledger_id % len(self.directory_pools)]
 
 

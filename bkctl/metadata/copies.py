@@ -1,19 +1,20 @@
 """Stores the space that copies of replicas have claimed, and the targets of unfinished copies.
 
-    timeline/claims/SESSION-N   ephemeral: the bytes that one process may still copy to each bookie
+    timeline/claims/SESSION-N   ephemeral: the bytes that one process may still copy, by `BOOKIE/POOL`
     timeline/copies/LEDGER      when each unfinished copy began, by `BOOKIE/FIRST_ENTRY/POSITION`
 
 Both are JSON objects of numbers. A corrupt node counts as empty, because it must not stop re-replication. The
 nodes are below `timeline`, so backups omit them and undo does not revert them.
 """
 
+import asyncio
 import json
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 
-from bkctl.errors import BadVersionError, NodeExistsError, NoNodeError
+from bkctl.errors import BadVersionError, MetadataStoreError, NodeExistsError, NoNodeError
 from bkctl.formats.bounded_json import parse_json
-from bkctl.metadata.api import ANY_VERSION, MetadataTree, Node
+from bkctl.metadata.api import ANY_VERSION, MetadataTree, Node, SessionState
 from bkctl.metadata.generations import timeline_path
 from bkctl.runtime.batches import batched
 from bkctl.types import BookieId, LedgerId
@@ -33,21 +34,42 @@ class SpaceClaims:
         self._tree = tree
         self._base = f"{timeline_path(root)}/claims"
         self._number = number
+        self._published: tuple[str, bytes] | None = None  # the data is empty while a write is in doubt
+        self._withdrawal: asyncio.Task[None] | None = None
 
     @property
     def name(self) -> str:
         return f"{self._tree.session_id}-{self._number}"
 
-    async def publish(self, claimed: Mapping[BookieId, int]) -> None:
-        """Replace this owner's claims. They end with the session."""
+    async def publish(self, claimed: Mapping[str, int]) -> None:
+        """Replace this owner's claims, unless they are unchanged. They end with the session."""
         path, data = f"{self._base}/{self.name}", json.dumps(claimed).encode()
+        before, wanted = self._published, (path, data) if claimed else None
+        if wanted == before:
+            return
+        self._published = path, b""
         if not claimed:
             await self._tree.delete_if_exists(path)
-            return
+        else:
+            try:
+                await self._tree.set(path, data, ANY_VERSION)
+            except NoNodeError:
+                await self._tree.create(path, data, ephemeral=True, parents=True)
+        self._published = wanted
+
+    async def close(self) -> None:
+        """Withdraw the claims. If the store is unavailable, that happens when it returns."""
         try:
-            await self._tree.set(path, data, ANY_VERSION)
-        except NoNodeError:
-            await self._tree.create(path, data, ephemeral=True, parents=True)
+            if self._tree.session_state is SessionState.CONNECTED:
+                await self._withdraw()
+        finally:
+            if self._published is not None:
+                self._withdrawal = asyncio.create_task(self._withdraw())
+
+    async def _withdraw(self) -> None:
+        with suppress(MetadataStoreError):
+            await self._tree.connected()
+            await self.publish({})
 
     async def of_others(self) -> dict[str, dict[str, int]]:
         """Return the claims of each other owner, including all that were published before the call."""
@@ -101,7 +123,7 @@ class CopyRecords:
             await self._update(ledger_id, lambda key, _: key == _key(bookie_id, position), {})
 
     async def remove_older(self, limit_ms: int) -> None:
-        """Forget the copies that began before `limit_ms`. Lost bookies and Apache's never remove theirs."""
+        """Forget the copies that began before `limit_ms`. Not every bookie removes its records."""
         for ledger_id in sorted(await self.ledgers()):
             await self._update(ledger_id, lambda _, time_ms: time_ms < limit_ms, {})
 

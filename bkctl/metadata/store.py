@@ -6,6 +6,7 @@ Source: upstream MetadataDrivers, ZKMetadataDriverBase.
 import asyncio
 import logging
 from functools import cached_property, partial
+from itertools import count
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -55,6 +56,7 @@ class MetadataStore:
         self.ledgers = LedgerManager(tree, uri.root, layout)
         self.migration = PulsarMigration(tree, uri.root)
         self.shards = ShardCheck(tree, uri.root)
+        self.claim_owners = count()  # numbers the `SpaceClaims` that share this session
         self._reopening: asyncio.Task[None] | None = None
         tree.on_session(self._session_changed)
 

@@ -124,6 +124,17 @@ class Underreplication:
 
         return list(filter(None, await map_concurrently(read, ledger_ids, _READS_AT_ONCE)))
 
+    async def missing_bookies(self, ledger_ids: Sequence[LedgerId]) -> dict[LedgerId, list[BookieId]]:
+        """Return the bookies in the intact markers of these ledgers, in few round trips."""
+        found = {}
+        for batch in batched(ledger_ids, _READS_AT_ONCE):
+            nodes = await self._tree.get_many([fmt.ledger_path(self._root, each) for each in batch])
+            for ledger_id, node in zip(batch, nodes, strict=True):
+                if node is not None:
+                    with suppress(CorruptDataError):
+                        found[ledger_id] = [*map(BookieId, fmt.decode_ledger(node.data).replicas)]
+        return found
+
     async def _marked_in_flat_store(self) -> list[LedgerId]:
         """List the markers by their level, because their parents may be missing and are not pruned."""
         paths = await self._tree.descendants(f"{self._base}/ledgers", _DEPTH + 1)

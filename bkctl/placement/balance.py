@@ -7,6 +7,7 @@ Invariants:
 2. No bookie is both a source and a target, so replicas never move in a cycle.
 3. The replicas of each entry span at least as many locations and hosts as before, whatever policy their
    writer used.
+4. A target receives no more than it accepts from copies.
 
 A bookie deletes its replicas of a ledger only when no segment refers to it, so all of them move together.
 """
@@ -18,22 +19,26 @@ from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from typing import NamedTuple
 
+from bkctl.formats.disk_parts import Capacity
 from bkctl.placement.hosts import NO_HOSTS, Hosts
 from bkctl.placement.quorums import windows
 from bkctl.types import BookieId, BookieIndex, LedgerId
 
-FULL_RATIO = 0.9  # no disk is filled further, because bookies warn at this level and soon become read-only
 _KEPT_MAX = 200_000  # candidates in memory, for all bookies together
 
 
 @dataclass(frozen=True, slots=True)
 class Disk:
-    """The disk usage of a bookie. `leaving_bytes` are used now, but garbage collection will free them."""
+    """The disk usage of a bookie.
+
+    `leaving_bytes` are used now, but garbage collection will free them. `capacity` limits what it receives.
+    """
 
     total_bytes: int
     used_bytes: int
     leaving_bytes: int = 0
     writable: bool = True
+    capacity: Capacity | None = None
 
     @property
     def fill(self) -> float:
@@ -50,7 +55,7 @@ class LedgerReplicas(NamedTuple):
     """All replicas of a closed ledger on `bookie_id`, which is a member of each of `ensembles`.
 
     `targets` holds the bookies that the placement policy and the ledger's isolation groups allow, or is None
-    if all are allowed.
+    if all are allowed. `index_bytes` is what the target needs beyond `size_bytes`.
     """
 
     size_bytes: int
@@ -59,6 +64,12 @@ class LedgerReplicas(NamedTuple):
     ensembles: tuple[tuple[BookieId, ...], ...]
     write_quorum_size: int
     targets: frozenset[BookieId] | None = None
+    index_bytes: int = 0
+
+    @property
+    def disk_bytes(self) -> int:
+        """The space that a copy takes."""
+        return self.size_bytes + self.index_bytes
 
 
 class ReplicaMove(NamedTuple):
@@ -151,7 +162,7 @@ def plan_balance(
                 break
             if replicas.targets is not None and target not in replicas.targets:
                 continue
-            if _has_capacity(disk, plan.disks[target], replicas.size_bytes) and all(
+            if _has_capacity(disk, plan.disks[target], replicas) and all(
                 may_replace(ensemble, replicas.write_quorum_size, source, target, locations, hosts)
                 for ensemble in ensembles
             ):
@@ -169,18 +180,23 @@ def plan_balance(
     return plan
 
 
-def _has_capacity(source: Disk, target: Disk, size_bytes: int) -> bool:
+def _has_capacity(source: Disk, target: Disk, replicas: LedgerReplicas) -> bool:
+    size_bytes, capacity = replicas.size_bytes, target.capacity
     left = source.used_bytes - source.leaving_bytes - size_bytes
     there = target.used_bytes + size_bytes
     is_emptier = there * source.total_bytes <= left * target.total_bytes
-    return is_emptier and there <= FULL_RATIO * target.total_bytes
+    return is_emptier and (
+        capacity is None or replicas.disk_bytes <= capacity.copy_bytes_for(replicas.ledger_id)
+    )
 
 
 def _move(plan: BalancePlan, replicas: LedgerReplicas, target: BookieId) -> None:
     size_bytes, source = replicas.size_bytes, replicas.bookie_id
     disks = plan.disks
     disks[source] = replace(disks[source], leaving_bytes=disks[source].leaving_bytes + size_bytes)
-    disks[target] = replace(disks[target], used_bytes=disks[target].used_bytes + size_bytes)
+    disk = disks[target]
+    capacity = disk.capacity and disk.capacity.after_copy(replicas.ledger_id, replicas.disk_bytes)
+    disks[target] = replace(disk, used_bytes=disk.used_bytes + size_bytes, capacity=capacity)
     plan.moves.append(ReplicaMove(replicas, target))
     plan.size_bytes += size_bytes
 

@@ -7,8 +7,10 @@ optimistic for a cluster that enforces them.
 import math
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
+from functools import partial
 from typing import NamedTuple
 
+from bkctl.formats.disk_parts import Capacity
 from bkctl.placement.hosts import NO_HOSTS, Hosts
 from bkctl.types import BookieId, LedgerId
 
@@ -28,7 +30,7 @@ class Fit:
     """Assigns copies to bookies one by one, in constant memory.
 
     Attributes:
-        room: The bytes that each possible target has left for copies, or None if it does not report them.
+        room: What each possible target has left, or None if it does not report that. Its garbage counts.
         fitting: The number of copies that fit.
         waiting: The number of copies for which no permitted bookie has room.
         missing_bytes: The total size of the waiting copies.
@@ -36,7 +38,7 @@ class Fit:
         without_target: The number of copies that no bookie may take, whatever its room.
     """
 
-    room: dict[BookieId, int | None]
+    room: dict[BookieId, Capacity | None]
     hosts: Hosts = NO_HOSTS
     fitting: int = 0
     waiting: int = 0
@@ -44,18 +46,22 @@ class Fit:
     largest_bytes: int = 0
     without_target: int = 0
 
+    def __post_init__(self) -> None:
+        self.room = {b: capacity and capacity.after_collection() for b, capacity in self.room.items()}
+
     def add(self, need: CopyNeed) -> bool:
         """Assign each copy to the permitted bookie with the most room. Return False if one has to wait."""
         members, quorum, waiting = list(need.ensemble), need.write_quorum_size, self.waiting
+        room_of = partial(self._room_of, need.ledger_id)
         for index, size_bytes in need.sizes.items():
             permitted = (
                 b
                 for b in self.room
                 if b not in members and self.hosts.admits(members, quorum, index, b, quorum)
             )
-            if (target := max(permitted, key=self._room_of, default=None)) is None:
+            if (target := max(permitted, key=room_of, default=None)) is None:
                 self.without_target += 1
-            elif size_bytes > self._room_of(target):
+            elif size_bytes > room_of(target):
                 self.waiting += 1
                 self.missing_bytes += size_bytes
                 self.largest_bytes = max(self.largest_bytes, size_bytes)
@@ -63,16 +69,16 @@ class Fit:
                 members[index] = target
                 self.fitting += 1
                 if (room := self.room[target]) is not None:
-                    self.room[target] = room - size_bytes
+                    self.room[target] = room.after_copy(need.ledger_id, size_bytes)
         return self.waiting == waiting
 
-    def _room_of(self, bookie_id: BookieId) -> float:
+    def _room_of(self, ledger_id: LedgerId, bookie_id: BookieId) -> float:
         room = self.room[bookie_id]
-        return math.inf if room is None else room
+        return math.inf if room is None else room.copy_bytes_for(ledger_id)
 
 
 def fit_copies(
-    needs: Iterable[CopyNeed], room: Mapping[BookieId, int | None], hosts: Hosts = NO_HOSTS
+    needs: Iterable[CopyNeed], room: Mapping[BookieId, Capacity | None], hosts: Hosts = NO_HOSTS
 ) -> Fit:
     """Assign the copies with the fewest remaining replicas first, and among those the largest."""
     fit = Fit(dict(room), hosts)

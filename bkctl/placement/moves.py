@@ -69,6 +69,19 @@ def plan_moves(
     return found
 
 
+def equivalent_targets(policy: PlacementPolicy, cluster: Cluster, target: BookieId) -> tuple[BookieId, ...]:
+    """Return the other writable bookies that improve any ensemble as much as `target` does."""
+    location, hosts = policy.location(cluster, target), cluster.hosts
+    return tuple(
+        b
+        for b in cluster.writable
+        if b != target
+        and policy.location(cluster, b) == location
+        and policy.accepts(cluster, b)
+        and hosts.names.get(b) in (None, hosts.name(target))
+    )
+
+
 def _with(cluster: Cluster, ensemble: Sequence[BookieId]) -> Cluster:
     return replace(cluster, writable=[*cluster.writable, *ensemble])
 

@@ -23,7 +23,8 @@ _SEGMENTS_MAX = 1_000  # a ledger with more is not split further, because its me
 class LedgerFragment:
     """One ensemble position of a segment whose bookie lacks the entries of `gaps`, or is `gone`.
 
-    `to` is the replacement bookie, or None to let the placement policy choose.
+    `to` is the replacement bookie, or None to let the placement policy choose. The `alternatives` may take
+    its place if it lacks space, or if they have a part of the fragment.
     """
 
     segment: Segment
@@ -32,6 +33,7 @@ class LedgerFragment:
     gaps: tuple[Gap, ...]
     gone: bool
     to: BookieId | None = None
+    alternatives: tuple[BookieId, ...] = ()
 
     @property
     def bookie_id(self) -> BookieId:

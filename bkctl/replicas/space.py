@@ -9,8 +9,8 @@ from bkctl.quorum.schedule import RoundRobinSchedule
 from bkctl.replicas.fragments import segments_with_ends
 from bkctl.types import BookieId, BookieIndex, LedgerId, LedgerMetadata
 
-_HEADER_BYTES = 40  # of an entry, with a CRC
 _STORAGE_BYTES = 28  # what a bookie adds to an entry in its entry log and its index
+ENTRY_OVERHEAD_BYTES = 40 + _STORAGE_BYTES  # including the entry's header and CRC
 
 
 def stored_bytes(entry_count: int, sent_bytes: int) -> int:
@@ -21,7 +21,7 @@ def stored_bytes(entry_count: int, sent_bytes: int) -> int:
 def copy_bytes(metadata: LedgerMetadata, entry_count: int) -> int:
     """Estimate the disk space for some entries of a ledger. Payloads count only once it is closed."""
     payload_bytes = metadata.length * entry_count // max(1, metadata.last_entry_id + 1)
-    return stored_bytes(entry_count, entry_count * _HEADER_BYTES + (payload_bytes if metadata.closed else 0))
+    return entry_count * ENTRY_OVERHEAD_BYTES + (payload_bytes if metadata.closed else 0)
 
 
 def replicas_left(metadata: LedgerMetadata, lost: Container[BookieId]) -> int:

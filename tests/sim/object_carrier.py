@@ -14,6 +14,7 @@ from bkctl.client.transport.channel import AddSink
 from bkctl.client.transport.handshake import NO_CREDENTIALS
 from bkctl.errors import BookieHandleNotAvailableError, BookKeeperError, RequestTimeoutError
 from bkctl.formats.availability import Availability
+from bkctl.formats.disk_parts import Capacity, estimate_capacity
 from bkctl.formats.entry_batch import CONSECUTIVE, EntryBatch
 from bkctl.formats.request_v2 import pack_records
 from bkctl.server.requests.reads import LAST_ENTRY
@@ -205,6 +206,9 @@ class ObjectChannel:
 
     async def force_ledger(self, ledger_id: int) -> None:
         await self._call(lambda node, reply: node.force(ledger_id, reply))
+
+    async def capacity(self) -> Capacity:
+        return estimate_capacity(1 << 40, 1 << 40)
 
     async def list_entries(self, ledger_id: int, identity: bytes | None = None) -> Availability:
         listed: Availability = await self._call(lambda node, reply: node.list_entries(ledger_id, reply))

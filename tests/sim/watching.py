@@ -12,7 +12,7 @@ from typing import Any
 from unittest.mock import patch
 
 from bkctl import native
-from bkctl.autorecovery.worker import replication_worker
+from bkctl.autorecovery.worker import replication_worker, space_budget
 from bkctl.client import bookkeeper, reader, writer
 from bkctl.client.read import dispatcher, ranges
 from bkctl.client.read.direct import DirectRead, DirectReader
@@ -166,9 +166,14 @@ class _SeededRandom:
         if len(items) > 1:
             _loop().world.stream(f"worker {_loop().time()}").shuffle(items)
 
+    @staticmethod
+    def random() -> float:
+        return _loop().world.stream(f"claim {_loop().time()}").random()
+
 
 _WATCHED = (
     (replication_worker, "random", _SeededRandom),
+    (space_budget, "random", _SeededRandom),
     (writer, "LedgerAdds", _WatchedAdds),
     (bookkeeper, "RecoveryRun", _WatchedRecovery),
     (

@@ -1,11 +1,12 @@
 """Decides whether closed ledgers adhere to the placement policy, and which replicas should move."""
 
 from collections.abc import Sequence
+from dataclasses import replace
 
 from bkctl.client.ensemble.bookie_watcher import BookieWatcher
 from bkctl.errors import NotEnoughBookiesError
 from bkctl.placement.default import DefaultPolicy
-from bkctl.placement.moves import is_spread, plan_moves
+from bkctl.placement.moves import equivalent_targets, is_spread, plan_moves
 from bkctl.replicas.fragments import LedgerFragment, fragments_to_move, segments_with_ends
 from bkctl.types import LedgerMetadata
 
@@ -45,6 +46,9 @@ class Placement:
                 except NotEnoughBookiesError:  # its isolation groups cannot be read, so nothing may move
                     continue
                 wanted = plan_moves(policy, allowed, metadata, segment.ensemble)
-                found += fragments_to_move(metadata, segment, last, wanted)
+                found += [
+                    replace(each, alternatives=equivalent_targets(policy, allowed, wanted[each.index]))
+                    for each in fragments_to_move(metadata, segment, last, wanted)
+                ]
             judged.append((good, found))
         return judged

@@ -6,6 +6,7 @@ from functools import partial
 from itertools import islice
 
 from bkctl.autorecovery.statistics import WorkerStatistics
+from bkctl.autorecovery.worker.space_budget import SendGuard, unlimited
 from bkctl.autorecovery.worker.throttle import ReplicationThrottle
 from bkctl.client.repair.entry_copier import EntryCopier, Salvage
 from bkctl.errors import (
@@ -16,6 +17,7 @@ from bkctl.replicas.fragments import (
     LedgerFragment,
 )
 from bkctl.replicas.sources import SegmentReader
+from bkctl.replicas.space import stored_bytes
 from bkctl.runtime.tasks import for_each
 from bkctl.types import BookieId, EntryId
 
@@ -41,11 +43,13 @@ class FragmentCopy:
         copier: EntryCopier,
         throttle: ReplicationThrottle,
         statistics: WorkerStatistics,
+        guard: SendGuard = unlimited,
     ) -> None:
         self._sources = sources
         self._target = target
         self._copier = copier
         self._throttle = throttle
+        self._guard = guard
         self._statistics = statistics
 
     async def run(self, fragment: LedgerFragment, excused: EntrySet | None) -> EntrySet:
@@ -87,8 +91,11 @@ class FragmentCopy:
                     continue
                 if salvage.found:
                     await self._throttle.take(sum(map(len, salvage.found.values())))
-                    batch.sent()
-                    await self._store(salvage.found, batch.stored)
+                    async with self._guard(
+                        stored_bytes(len(salvage.found), sum(map(len, salvage.found.values())))
+                    ):
+                        batch.sent()
+                        await self._store(salvage.found, batch.stored)
                 return salvage
         self._statistics.unreadable_entries += 1
         raise sources.no_replica(entry_ids[0], failed)

@@ -12,19 +12,26 @@ Invariants:
 4. An entry without an intact replica does not stop the others. In a closed ledger the segment is split, so
    that only the ranges with such entries keep the old bookie.
 5. A reserved bookie does not join an ensemble, because it may stop at any time.
-6. A bookie that keeps rejecting its missing entries is replaced.
+6. A bookie that keeps rejecting its missing entries, or lacks the space for them, is replaced.
+7. A copy holds a claim of `space_budget`. Unless it is small, its target is recorded before the first entry
+   is sent, and the next attempt prefers that target.
 
 Source: upstream LedgerFragmentReplicator.
 """
 
 import asyncio
 import logging
+from collections.abc import Collection, Sequence
+from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 from typing import NamedTuple
 
 from bkctl.autorecovery.auditor.bookie_check import BookieCheck
 from bkctl.autorecovery.statistics import WorkerStatistics
+from bkctl.autorecovery.worker.copy_size import SMALL_COPY_BYTES, measure_copy
 from bkctl.autorecovery.worker.fragment_copy import FragmentCopy, TargetRejectedError
+from bkctl.autorecovery.worker.space_budget import NoSpaceError, SendGuard, Shortage, SpaceBudget, unlimited
 from bkctl.autorecovery.worker.throttle import ReplicationThrottle
 from bkctl.client.bookkeeper import BookKeeper
 from bkctl.client.ensemble.bookie_watcher import BookieWatcher
@@ -42,6 +49,7 @@ from bkctl.errors import (
 from bkctl.formats.entry_set import EntrySet
 from bkctl.formats.ledger_metadata import is_same_ledger
 from bkctl.formats.loss_record import LossRecord
+from bkctl.metadata.copies import CopyRecords, Position
 from bkctl.metadata.decommissioned import first_decommissioned
 from bkctl.quorum.gaps import Gap
 from bkctl.replicas.fragments import (
@@ -52,6 +60,7 @@ from bkctl.replicas.fragments import (
     with_replacement_in,
 )
 from bkctl.replicas.sources import SegmentReader
+from bkctl.replicas.space import copy_bytes
 from bkctl.runtime.timestamps import now_ms
 from bkctl.types import BookieId, LedgerId, LedgerMetadata, Versioned
 
@@ -78,6 +87,25 @@ class Candidates(NamedTuple):
     reserved: frozenset[BookieId]
 
 
+class _Copy(NamedTuple):
+    """A copy that needs a target. `remainders` has the bytes that the targets of earlier attempts lack."""
+
+    ledger_id: LedgerId
+    metadata: LedgerMetadata
+    fragment: LedgerFragment
+    excused: EntrySet | None
+    size_bytes: int
+    remainders: dict[BookieId, int]
+
+    @property
+    def position(self) -> Position:
+        return self.fragment.segment.first_entry_id, self.fragment.index
+
+    @property
+    def is_recorded(self) -> bool:
+        return self.size_bytes >= SMALL_COPY_BYTES
+
+
 class FragmentReplicator:
     """Re-replicates fragments of any ledger."""
 
@@ -88,6 +116,8 @@ class FragmentReplicator:
         copier: EntryCopier,
         throttle: ReplicationThrottle,
         evacuating: frozenset[BookieId] = frozenset(),
+        *,
+        ignore_space: bool = False,
     ) -> None:
         """The `evacuating` bookies receive no replicas, even if they are writable."""
         self._client = client
@@ -96,6 +126,8 @@ class FragmentReplicator:
         self._copier = copier
         self._throttle = throttle
         self.statistics = WorkerStatistics()
+        self.budget = SpaceBudget(client, ignore_space=ignore_space)
+        self._records = CopyRecords(client.metadata.tree, client.metadata.root)
         self._evacuating = evacuating
         self._rejecting_until_s: dict[BookieId, float] = {}
         self._blocked: dict[
@@ -108,7 +140,11 @@ class FragmentReplicator:
         return Candidates(await client.chooser.snapshot(), await client.metadata.maintenance.reserved())
 
     async def replacement(
-        self, metadata: LedgerMetadata, fragment: LedgerFragment, snapshot: Candidates | None = None
+        self,
+        metadata: LedgerMetadata,
+        fragment: LedgerFragment,
+        snapshot: Candidates | None = None,
+        passed_over: Collection[BookieId] = (),
     ) -> BookieId:
         """Choose a bookie to replace that of the fragment, among the current bookies or a `snapshot`.
 
@@ -121,7 +157,7 @@ class FragmentReplicator:
             metadata,
             ensemble,
             {fragment.index: fragment.bookie_id},
-            self._evacuating.union(fragment.segment.ensemble, reserved),
+            self._evacuating.union(fragment.segment.ensemble, reserved, passed_over),
         )
         if not chosen:
             excluded = f" (in maintenance: {', '.join(sorted(reserved))})" if reserved else ""
@@ -141,17 +177,23 @@ class FragmentReplicator:
         """Copy the missing entries to the fragment's bookie, or to another if it is gone or rejects them.
 
         `given_up` are entries whose loss an operator accepts if they have no intact replica. Raises
-        UnreadableEntriesError if there are other such entries, or OpenFragmentRejectedError.
+        UnreadableEntriesError if there are other such entries, OpenFragmentRejectedError, or NoSpaceError.
         """
+        shortages: Sequence[Shortage] = ()
         if not fragment.gone:
+            is_open = not metadata.closed and fragment.segment == metadata.last_segment
             try:
-                unreadable = await self._copy_back(ledger_id, metadata, fragment)
+                unreadable = await self._refill(ledger_id, metadata, fragment)
                 if blocked := unreadable - LossRecord.of(metadata).entries:
                     raise await self._unreadable(ledger_id, metadata, fragment, blocked)
                 return
             except TargetRejectedError as error:
-                if not metadata.closed and fragment.segment == metadata.last_segment:
+                if is_open:
                     raise OpenFragmentRejectedError(str(error)) from None
+            except NoSpaceError as error:
+                if is_open or error.is_contended:
+                    raise
+                shortages = error.shortages
             fragment = fragment.as_gone()
         metadata = (await self._read_again(ledger_id, metadata)).value
         if (full_fragment := current_fragment(metadata, fragment)) is None:
@@ -159,8 +201,11 @@ class FragmentReplicator:
         given_up = given_up or EntrySet(full_fragment.entries.step)
         excused = given_up | LossRecord.of(metadata).entries
         await self._require_progress(ledger_id, metadata, full_fragment, excused)
-        target, unreadable = await self._copy_to_another(ledger_id, metadata, full_fragment, excused)
+        copy = await self._prepare(ledger_id, metadata, full_fragment, excused)
+        target, unreadable = await self._copy_to_another(copy, shortages)
         await self._replace_bookie(ledger_id, metadata, full_fragment, target, unreadable, given_up)
+        if copy.is_recorded:
+            await self._records.remove(ledger_id, target, copy.position)
 
     async def rejects(self, ledger_id: LedgerId, metadata: LedgerMetadata, fragment: LedgerFragment) -> bool:
         """Return whether a bookie keeps rejecting the first and the last entry of a fragment with gaps."""
@@ -172,15 +217,40 @@ class FragmentReplicator:
             return isinstance(error, TargetRejectedError)
         return False
 
-    async def _copy_back(
+    async def _refill(
         self, ledger_id: LedgerId, metadata: LedgerMetadata, fragment: LedgerFragment
+    ) -> EntrySet:
+        """Run `_copy_back` under a claim, unless the bookie has only missed a few adds or is read-only.
+
+        Missed adds are entitled to the space of clients. A read-only bookie reports no space, and decides
+        itself whether it accepts entries.
+        """
+        size_bytes = await self._measure(ledger_id, metadata, fragment, fragment.entries)
+        has_missed_few = (
+            size_bytes < SMALL_COPY_BYTES and fragment.entries.count < fragment.stripe.entry_count
+        )
+        if not has_missed_few:
+            try:
+                async with self.budget.claim(ledger_id, fragment.bookie_id, size_bytes) as guard:
+                    return await self._copy_back(ledger_id, metadata, fragment, guard)
+            except NoSpaceError:
+                if fragment.bookie_id not in await self._client.chooser.read_only():
+                    raise
+        return await self._copy_back(ledger_id, metadata, fragment)
+
+    async def _copy_back(
+        self,
+        ledger_id: LedgerId,
+        metadata: LedgerMetadata,
+        fragment: LedgerFragment,
+        guard: SendGuard = unlimited,
     ) -> EntrySet:
         """Copy to the fragment's own bookie like `_copy`, but retry unless the rejection is permanent."""
         bookie_id, clock = fragment.bookie_id, asyncio.get_running_loop().time
         pauses_s = iter(() if clock() < self._rejecting_until_s.get(bookie_id, 0) else _REJECTION_PAUSES_S)
         while True:
             try:
-                return await self._copy(ledger_id, metadata, fragment, bookie_id)
+                return await self._copy(ledger_id, metadata, fragment, bookie_id, guard)
             except TargetRejectedError as error:
                 if isinstance(error.reason, BookieHandleNotAvailableError):  # the auditor handles an absence
                     raise error.reason from None
@@ -251,8 +321,9 @@ class FragmentReplicator:
             )
             if full_fragment.stripe.entries(gaps) & required:
                 log.warning("ledger %d: %s lacks entries that it was sent; copying again", ledger_id, target)
-                missing = replace(full_fragment, gaps=gaps, to=target)
-                unreadable |= (await self._copy_to_another(ledger_id, metadata, missing, None))[1]
+                missing = replace(full_fragment, gaps=gaps, to=target, alternatives=())
+                copy = await self._prepare(ledger_id, metadata, missing, None)
+                unreadable |= (await self._copy_to_another(copy))[1]
                 continue
             # Without the lock, the target may delete its replica as over-replicated at any time.
             if not await self._client.metadata.underreplication.holds_lock(ledger_id):
@@ -305,22 +376,103 @@ class FragmentReplicator:
             self._copier, ledger_id, metadata, segment, await self._bookie_check.registered() - {target}
         )
 
-    async def _copy_to_another(
+    async def _measure(
+        self, ledger_id: LedgerId, metadata: LedgerMetadata, fragment: LedgerFragment, entries: EntrySet
+    ) -> int:
+        """Estimate the disk space for some entries of a fragment."""
+        if metadata.closed and copy_bytes(metadata, metadata.last_entry_id + 1) < SMALL_COPY_BYTES:
+            return copy_bytes(metadata, entries.count)
+        lacking = None if fragment.gone else fragment.bookie_id
+        return await measure_copy(
+            await self._sources(ledger_id, metadata, fragment, lacking), metadata, entries
+        )
+
+    async def _prepare(
         self,
         ledger_id: LedgerId,
         metadata: LedgerMetadata,
         fragment: LedgerFragment,
         excused: EntrySet | None,
+    ) -> _Copy:
+        """Measure a copy, and what the targets of its earlier attempts still lack."""
+        measure = partial(self._measure, ledger_id, metadata, fragment)
+        copy = _Copy(ledger_id, metadata, fragment, excused, await measure(fragment.entries), {})
+        find_missing = partial(
+            self._bookie_check.checker.find_missing_entries, ledger_id, metadata, fragment.stripe
+        )
+        for target in await self._records.targets(ledger_id, copy.position) if copy.is_recorded else ():
+            if target in await self._client.chooser.writable():
+                with suppress(BookKeeperError):
+                    copy.remainders[target] = await measure(
+                        fragment.stripe.entries(await find_missing(target))
+                    )
+        return copy
+
+    async def _copy_to_another(
+        self, copy: _Copy, known: Sequence[Shortage] = ()
     ) -> tuple[BookieId, EntrySet]:
-        """Copy to the first bookie that accepts the entries. Return it and the unreadable entries."""
+        """Copy to the first bookie that has space and accepts the entries. Return it and the unreadable ones.
+
+        A bookie that must first collect garbage is the last choice. Raises NoSpaceError, which includes the
+        `known` shortages, or the error of a bookie that rejects the entries.
+        """
         refused: dict[BookieId, BookKeeperError] = {}
-        while (target := fragment.to or await self.replacement(metadata, fragment)) not in refused:
+        full: dict[BookieId, Shortage] = {}
+        collecting: set[BookieId] = set()
+        snapshot = None
+        while True:
             try:
-                return target, await self._copy(ledger_id, metadata, fragment, target, excused)
+                target: BookieId | None = await self._choose(copy, snapshot, {*full, *refused})
+            except NotEnoughBookiesError:
+                if not (full or refused or known):
+                    raise
+                target = None
+            if target is None:
+                untried = (b for b in full if b not in collecting and self.budget.has_space([full[b]]))
+                if (target := next(untried, None)) is None:
+                    break
+                collecting.add(target)
+                del full[target]
+            try:
+                with_garbage = target in collecting or target in copy.remainders
+                return target, await self._claim_and_copy(copy, target, with_garbage=with_garbage)
             except TargetRejectedError as error:
                 refused[target] = error.reason
                 self._client.chooser.report_failure(target)  # so it is the last choice, for other ledgers too
-        raise refused[target]
+            except NoSpaceError as error:
+                if (
+                    error.is_contended and error.has_begun
+                ):  # it continues there, unless the space is really gone
+                    raise
+                full[target] = error.shortages[0]
+                if copy.fragment.to is None and (snapshot is None or error.has_begun):
+                    snapshot = await self.snapshot()
+                    await self.budget.refresh(
+                        {*await snapshot.chooser.writable()} - {*copy.fragment.segment.ensemble}
+                    )
+        raise NoSpaceError([*known, *full.values()]) if full or not refused else refused.popitem()[1]
+
+    async def _choose(
+        self, copy: _Copy, snapshot: Candidates | None, tried: set[BookieId]
+    ) -> BookieId | None:
+        """Choose the next target, preferring one that has a part. Raises as `replacement` does."""
+        metadata, fragment = copy.metadata, copy.fragment
+        begun = sorted(copy.remainders.keys() - tried, key=lambda b: (copy.remainders[b], b))
+        if fragment.to is not None:
+            planned = [fragment.to, *(b for b in fragment.alternatives if b not in fragment.segment.ensemble)]
+            return next((b for b in [*begun, *planned] if b in planned and b not in tried), None)
+        for target in begun:
+            with suppress(NotEnoughBookiesError):
+                others = {*await self._client.chooser.writable(), *tried} - {target}
+                return await self.replacement(metadata, fragment, snapshot, others)
+        return await self.replacement(metadata, fragment, snapshot, tried)
+
+    async def _claim_and_copy(self, copy: _Copy, target: BookieId, *, with_garbage: bool) -> EntrySet:
+        ledger_id, size_bytes = copy.ledger_id, copy.remainders.get(target, copy.size_bytes)
+        async with self.budget.claim(ledger_id, target, size_bytes, with_garbage=with_garbage) as guard:
+            if copy.is_recorded:
+                await self._records.add(ledger_id, target, copy.position, now_ms())
+            return await self._copy(ledger_id, copy.metadata, copy.fragment, target, guard, copy.excused)
 
     async def _copy(
         self,
@@ -328,9 +480,10 @@ class FragmentReplicator:
         metadata: LedgerMetadata,
         fragment: LedgerFragment,
         target: BookieId,
+        guard: SendGuard,
         excused: EntrySet | None = None,
     ) -> EntrySet:
         """Copy the fragment to `target`, as `FragmentCopy.run` describes."""
         sources = await self._sources(ledger_id, metadata, fragment, target)
-        copy = FragmentCopy(sources, target, self._copier, self._throttle, self.statistics)
+        copy = FragmentCopy(sources, target, self._copier, self._throttle, self.statistics, guard)
         return await copy.run(fragment, excused)

@@ -60,6 +60,7 @@ class LedgerReplicator:
         self._client = client
         self._bookie_check = bookie_check
         self._fragment_replicator = fragment_replicator
+        self.budget = fragment_replicator.budget
         self._grace_s = grace_s
         self._honour_maintenance = honour_maintenance
         self._waiting: dict[LedgerId, tuple[EntryId, float]] = {}  # the last entry seen, and since when

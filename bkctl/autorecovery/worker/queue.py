@@ -5,14 +5,21 @@ Invariants:
 1. A ledger that could not be re-replicated waits, longer after each failure. New ledgers go first.
 2. Two workers rarely compete for a ledger, because each uses its own random order.
 3. No step handles more than one group of ledgers, even if a million are marked and all of them fail.
+4. Ledgers of a lower rank go first. They also get a head start, so that they claim their space before others.
+5. A ledger that lacked space counts as new as soon as it fits, and only for as long as it does.
 """
 
-from collections.abc import Callable, Collection
+from collections import defaultdict
+from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Any, NamedTuple
 
+from bkctl.autorecovery.worker.ranking import Rank
+from bkctl.autorecovery.worker.space_budget import Shortage
 from bkctl.quorum.fragments import failed_ledger_backoff_ms
 from bkctl.runtime.sharded_dict import ShardedDict
-from bkctl.types import LedgerId
+from bkctl.types import BookieId, LedgerId
+
+_HEAD_START_S = 1.0
 
 
 class _Attempt(NamedTuple):
@@ -27,25 +34,34 @@ class _Attempt(NamedTuple):
     not_before_s: float
     hurries: int
     scan_number: int
+    shortages: Sequence[Shortage]
 
 
 class ReplicationQueue:
     """Hands out each ledger at most once per scan. A scan is `begin`, any number of `add`, and `end`."""
 
-    def __init__(self, wait_s_max: float, shuffle: Callable[[list[Any]], None]) -> None:
+    def __init__(
+        self,
+        wait_s_max: float,
+        shuffle: Callable[[list[Any]], None],
+        has_space: Callable[[Sequence[Shortage]], bool] = lambda _: False,
+    ) -> None:
         self.in_progress: set[LedgerId] = set()
         self._wait_ms_max = int(wait_s_max * 1000)
+        self.awaited: dict[tuple[BookieId, int], Shortage] = {}  # the smallest shortage on each pool
         self._shuffle = shuffle
+        self._has_space = has_space
+        self._taken: tuple[Rank, float] = (0, False), 0.0  # the last rank, and the end of its head start
         self._tried = ShardedDict[_Attempt]()
         self._hurries = 0
         self._scans = 0  # finished scans
         self._scanning = False
         self._cleaned = 0  # parts of `_tried`
-        self._next: list[list[LedgerId]] = []  # non-empty groups, taken from the end
+        self._next: list[tuple[Rank, list[LedgerId]]] = []  # non-empty groups, taken from the end
         self._now_s = 0.0  # this and the next three belong to the current scan
         self._others: Collection[LedgerId] = ()
-        self._new: list[list[LedgerId]] = []
-        self._again: list[list[LedgerId]] = []
+        self._new: list[tuple[Rank, list[LedgerId]]] = []
+        self._again: list[tuple[Rank, list[LedgerId]]] = []
 
     @property
     def is_empty(self) -> bool:
@@ -55,25 +71,33 @@ class ReplicationQueue:
         """Start a scan of all markers. Other workers hold the locks of `others`."""
         self._now_s, self._others = now_s, others
         self._new, self._again, self._scanning = [], [], True
+        self.awaited = {}
 
-    def add(self, marked: Collection[LedgerId]) -> None:
-        """Add marked ledgers to the scan."""
-        free = [i for i in marked if i not in self.in_progress and i not in self._others]
-        self._shuffle(free)
-        waits = [(i, self._not_before_s(i)) for i in free]
-        if new := [i for i, until_s in waits if until_s is None]:
-            self._new.append(new)
-        if again := [i for i, until_s in waits if until_s is not None and until_s <= self._now_s]:
-            self._again.append(again)
+    def due(self, marked: Collection[LedgerId]) -> list[LedgerId]:
+        """Return those of the marked ledgers that this scan will hand out."""
+        free = (i for i in marked if i not in self.in_progress and i not in self._others)
+        return [i for i in free if self._is_due(i)]
+
+    def add(self, marked: Collection[LedgerId], ranks: Mapping[LedgerId, Rank] | None = None) -> None:
+        """Add marked ledgers to the scan. With `ranks`, only the ledgers that have one are handed out."""
+        ranks = dict.fromkeys(marked, (0, False)) if ranks is None else ranks
+        due, groups = self.due(ranks), defaultdict[tuple[bool, Rank], list[LedgerId]](list)
+        self._shuffle(due)
+        for ledger_id in due:
+            groups[self._not_before_s(ledger_id) is None, ranks[ledger_id]].append(ledger_id)
+        for (is_new, rank), group in groups.items():
+            (self._new if is_new else self._again).append((rank, group))
         for ledger_id in marked:
             if (tried := self._known(ledger_id)) is not None:
                 self._tried[ledger_id] = tried._replace(scan_number=self._scans + 1)
+                self._await(tried.shortages)
         self._clean()
 
     def end(self) -> None:
         """Finish the scan, and forget the ledgers that are no longer marked."""
-        self._shuffle(self._new)
-        self._shuffle(self._again)
+        for groups in (self._new, self._again):
+            self._shuffle(groups)
+            groups.sort(key=lambda group: group[0], reverse=True)
         self._next = self._again + self._new
         self._scans, self._scanning = self._scans + 1, False
         self._clean()
@@ -86,7 +110,18 @@ class ReplicationQueue:
     def _not_before_s(self, ledger_id: LedgerId) -> float | None:
         """Return the end of the ledger's back-off, or None if it has none."""
         tried = self._known(ledger_id)
-        return None if tried is None or tried.hurries < self._hurries else tried.not_before_s
+        if tried is None or tried.hurries < self._hurries or self._has_space(tried.shortages):
+            return None
+        return tried.not_before_s
+
+    def _is_due(self, ledger_id: LedgerId) -> bool:
+        return (self._not_before_s(ledger_id) or 0) <= self._now_s
+
+    def _await(self, shortages: Sequence[Shortage]) -> None:
+        for each in shortages:
+            key = each.bookie_id, each.pool
+            if key not in self.awaited or each.size_bytes < self.awaited[key].size_bytes:
+                self.awaited[key] = each
 
     def _clean(self) -> None:
         """Free the forgotten attempts of one shard."""
@@ -95,15 +130,25 @@ class ReplicationQueue:
             del part[ledger_id]
         self._cleaned += 1
 
-    def take(self) -> LedgerId | None:
-        """Return the next ledger, or None. Report its result with `refused`, `leave` or `failed`."""
+    def pause_s(self, now_s: float) -> float:
+        """Return how long the next ledger must wait for the head start of more urgent ones."""
+        rank, until_s = self._taken
+        return max(0, until_s - now_s) if self._next and self._next[-1][0] > rank else 0
+
+    def take(self, now_s: float = 0) -> LedgerId | None:
+        """Return a ledger of the next group, or None. Report back with `refused`, `leave` or `failed`."""
         if not self._next:
             return None
-        group = self._next[-1]
-        ledger_id = group.pop()
+        rank, group = self._next[-1]
+        # A ledger may have lost its space to other copies, or may have been taken during the scan.
+        while group and (group[-1] in self.in_progress or not self._is_due(group[-1])):
+            group.pop()
+        ledger_id = group.pop() if group else None
         if not group:
             self._next.pop()
-        self.in_progress.add(ledger_id)
+        if ledger_id is not None:
+            self.in_progress.add(ledger_id)
+            self._taken = rank, now_s + _HEAD_START_S
         return ledger_id
 
     def refused(self, ledger_id: LedgerId) -> None:
@@ -117,18 +162,28 @@ class ReplicationQueue:
         if until_s is not None:
             self._note(ledger_id, 0, "", until_s)
 
-    def failed(self, ledger_id: LedgerId, why: str, now_s: float) -> tuple[float, bool]:
+    def failed(
+        self, ledger_id: LedgerId, why: str, now_s: float, shortages: Sequence[Shortage] = ()
+    ) -> tuple[float, bool]:
         """Record a failure. Return the back-off, and whether the reason differs from the last one."""
         self.in_progress.discard(ledger_id)
         before = self._known(ledger_id)
         count = before.failures if before else 0
         wait_s = failed_ledger_backoff_ms(count, self._wait_ms_max) / 1000
-        self._note(ledger_id, count + 1, why, now_s + wait_s)
+        self._note(ledger_id, count + 1, why, now_s + wait_s, shortages)
+        self._await(shortages)
         return wait_s, before is None or why != before.why
 
-    def _note(self, ledger_id: LedgerId, failures: int, why: str, not_before_s: float) -> None:
+    def _note(
+        self,
+        ledger_id: LedgerId,
+        failures: int,
+        why: str,
+        not_before_s: float,
+        shortages: Sequence[Shortage] = (),
+    ) -> None:
         scan_number = self._scans + self._scanning
-        self._tried[ledger_id] = _Attempt(failures, why, not_before_s, self._hurries, scan_number)
+        self._tried[ledger_id] = _Attempt(failures, why, not_before_s, self._hurries, scan_number, shortages)
 
     def reset_backoff(self) -> None:
         """End all back-offs, because failed ledgers may succeed now."""

@@ -17,14 +17,21 @@ from bkctl.autorecovery.session_guard import SessionGuard
 from bkctl.autorecovery.statistics import WorkerStatistics
 from bkctl.autorecovery.worker.ledger_replicator import LedgerReplicator
 from bkctl.autorecovery.worker.queue import ReplicationQueue
+from bkctl.autorecovery.worker.ranking import Ranking
+from bkctl.autorecovery.worker.space_budget import NoSpaceError
 from bkctl.errors import BkctlError, MetadataStoreError, NoNodeError
+from bkctl.metadata.copies import CopyRecords
 from bkctl.metadata.store import MetadataStore
 from bkctl.runtime.tasks import run_all, wait_for
+from bkctl.runtime.timestamps import now_ms
 from bkctl.types import BookieId, LedgerId
 
 _POLL_S = 2.0
 _RETRY_S = 1.0
+_HEAD_START_POLL_S = 0.25
 _OLD_LOCK_S = 3600.0
+_IDLE_MARKERS_PER_S, _IDLE_PAUSE_S_MAX = 50, 60.0  # for the scans while all marked ledgers wait
+_RECORD_AGE_MS, _RECORD_CHECK_S = 7 * 86_400_000, 86_400.0  # for the records of unfinished copies
 
 log = logging.getLogger(__name__)
 
@@ -48,7 +55,11 @@ class ReplicationWorker:
         self._holder = holder
         self._ledgers_at_once = ledgers_at_once
         self._guard = SessionGuard(store.tree)
-        self._queue = ReplicationQueue(failed_s, lambda ledger_ids: random.shuffle(ledger_ids))
+        self._queue = ReplicationQueue(
+            failed_s, lambda ledger_ids: random.shuffle(ledger_ids), replicator.budget.has_space
+        )
+        self._records = CopyRecords(store.tree, store.root)
+        self._next_scan_s = 0.0
         self._news, self._idle = asyncio.Event(), asyncio.Event()
         self._locked: set[LedgerId] = set()  # or maybe locked, where a reply was lost
         self._still_locked: set[LedgerId] = set()  # no longer worked on, but not yet unlocked
@@ -69,23 +80,41 @@ class ReplicationWorker:
     async def _work(self) -> None:
         self._queue.in_progress.clear()
         self._still_locked = set(self._locked)
-        await run_all([self._scan_loop(), *(self._serve() for _ in range(self._ledgers_at_once))])
+        await run_all(
+            [
+                self._scan_loop(),
+                self._expire_records(),
+                *(self._serve() for _ in range(self._ledgers_at_once)),
+            ]
+        )
+
+    async def _expire_records(self) -> None:
+        while True:
+            await asyncio.sleep(_RECORD_CHECK_S)
+            await self._records.remove_older(now_ms() - _RECORD_AGE_MS)
 
     async def _scan_loop(self) -> None:
         """Keep the queue up to date."""
         while True:
             for ledger_id in sorted(self._still_locked):
                 await self._unlock(ledger_id)
-            await self._retry_if_bookies_joined()
+            has_changed = await self._notice_bookies()
             if await self._underreplication.disabled_stat() is not None:
                 self._queue.begin(0)
                 self._queue.end()
-            elif self._queue.is_empty:
+            elif has_changed or await self._is_scan_due():
                 await self._scan_markers()
             self._idle.clear()
             self._news.set()
             self._news.clear()
             await wait_for(asyncio.Event() if self._queue.is_empty else self._idle, _POLL_S)
+
+    async def _is_scan_due(self) -> bool:
+        if not self._queue.is_empty:
+            return False
+        budget, awaited = self._replicator.budget, [*self._queue.awaited.values()]
+        await budget.refresh({each.bookie_id for each in awaited})
+        return budget.has_space(awaited) or asyncio.get_running_loop().time() >= self._next_scan_s
 
     async def _scan_markers(self) -> None:
         now_s = asyncio.get_running_loop().time()
@@ -96,18 +125,25 @@ class ReplicationWorker:
         )
         locked_by_others: set[LedgerId] = set()
         self._queue.begin(now_s, foreign)
+        count, ranking = 0, Ranking(self._store)
         async for ledger_ids in self._underreplication.list_marked():
-            self._queue.add(ledger_ids)
+            self._queue.add(ledger_ids, await ranking.of(self._queue.due(ledger_ids)))
             locked_by_others |= foreign.intersection(ledger_ids)
+            count += len(ledger_ids)
         await self._warn_about_old_locks(locked_by_others, now_s)
         self._queue.end()
+        is_waiting = self._queue.is_empty and self._queue.awaited
+        self._next_scan_s = now_s + min(count / _IDLE_MARKERS_PER_S, _IDLE_PAUSE_S_MAX) if is_waiting else 0
 
-    async def _retry_if_bookies_joined(self) -> None:
-        """End all back-offs when a bookie becomes writable, because it may be the missing replacement."""
-        writable = set(await self._store.registration.writable())
-        if writable - self._writable:
+    async def _notice_bookies(self) -> bool:
+        """Return whether the writable bookies have changed, which may change the order of the ledgers.
+
+        A new one ends all back-offs, because it may be the missing replacement.
+        """
+        before, self._writable = self._writable, set(await self._store.registration.writable())
+        if self._writable - before:
             self._queue.reset_backoff()
-        self._writable = writable
+        return self._writable != before
 
     async def _warn_about_old_locks(self, foreign: Collection[LedgerId], now_s: float) -> None:
         """Warn about long-held locks. A hung worker keeps them, and only an operator can recognize that."""
@@ -127,10 +163,13 @@ class ReplicationWorker:
     async def _serve(self) -> None:
         """Re-replicate one ledger after the other."""
         while True:
-            ledger_id = self._queue.take()
-            if ledger_id is None:
+            if self._queue.is_empty:
                 self._idle.set()
                 await self._news.wait()
+                continue
+            now_s = asyncio.get_running_loop().time()
+            if (pause_s := self._queue.pause_s(now_s)) or (ledger_id := self._queue.take(now_s)) is None:
+                await asyncio.sleep(pause_s and _HEAD_START_POLL_S)
                 continue
             self._locked.add(ledger_id)
             if not await self._underreplication.lock(ledger_id, self._holder):
@@ -149,7 +188,9 @@ class ReplicationWorker:
         except MetadataStoreError:
             raise
         except BkctlError as error:
-            wait_s, is_new = self._queue.failed(ledger_id, str(error), clock())
+            shortages = error.shortages if isinstance(error, NoSpaceError) else ()
+            why = "no space" if shortages else str(error)  # without the figures, which keep changing
+            wait_s, is_new = self._queue.failed(ledger_id, why, clock(), shortages)
             level = logging.WARNING if is_new else logging.DEBUG
             log.log(
                 level,

@@ -44,6 +44,13 @@ NoGc = Annotated[
         help="Start no garbage collection, even on an old bookie that is short of space.",
     ),
 ]
+IgnoreSpace = Annotated[
+    bool,
+    typer.Option(
+        "--ignore-space",
+        help="Copy even into the space that is kept for clients. Bookies may become read-only.",
+    ),
+]
 COLLECTS_GARBAGE = "; an old bookie that is short of space then deletes its replicas, which cannot be undone"
 
 MOVE_RESULT_COLUMNS = [

@@ -211,6 +211,7 @@ class ReplicaOperations(AdminBase):
         bytes_per_second: float = 0,
         grace_s: float = DEFAULT_GRACE_S,
         collect_garbage: bool = False,
+        ignore_space: bool = False,
         on_ledger: "OnLedgerDone | None" = None,
         result: "MoveResult | None" = None,
         progress: ProgressCallback | None = None,
@@ -226,6 +227,7 @@ class ReplicaOperations(AdminBase):
             grace_s: How long the writer of an unclosed ledger may be idle before the ledger is fenced.
             collect_garbage: Whether the running old bookies that are short of space delete the moved replicas
                 at once, if they permit that request. `undo` can then no longer move the replicas back.
+            ignore_space: Whether copies also start where they do not fit, which can make bookies read-only.
             on_ledger: Called with the id, the outcome and any error when a ledger is finished.
             result: A new result to fill, so that the caller also has it after an error or a cancellation.
             progress: Receives progress events.
@@ -241,7 +243,8 @@ class ReplicaOperations(AdminBase):
         from bkctl.operations.bookies.gc import free_moved_replicas
         from bkctl.operations.bookies.recover import MoveResult, RecoveryOptions, recover_bookies
 
-        options, result = RecoveryOptions(bytes_per_second, grace_s, plan.skip_open), result or MoveResult()
+        options = RecoveryOptions(bytes_per_second, grace_s, plan.skip_open, ignore_space=ignore_space)
+        result = result or MoveResult()
         await recover_bookies(self._client, plan, options, result, on_ledger, progress)
         if collect_garbage and EvacuationOutcome.OK in result.outcomes.values():
             result.collecting = await free_moved_replicas(
@@ -269,6 +272,7 @@ class ReplicaOperations(AdminBase):
         *,
         bytes_per_second: float = 0,
         grace_s: float = DEFAULT_GRACE_S,
+        ignore_space: bool = False,
         on_ledger: "OnReplicated | None" = None,
         progress: ProgressCallback | None = None,
     ) -> "ReplicationResult":
@@ -281,6 +285,7 @@ class ReplicaOperations(AdminBase):
             plan: A result of `plan_replication`.
             bytes_per_second: The limit for copying, or 0 for none.
             grace_s: How long the writer of an unclosed ledger may be idle before the ledger is fenced.
+            ignore_space: Whether copies also start where they do not fit, which can make bookies read-only.
             on_ledger: Called with the id, the outcome and any error when a ledger is finished.
             progress: Receives progress events.
 
@@ -293,7 +298,9 @@ class ReplicaOperations(AdminBase):
         from bkctl.operations.bookies.replicate import replicate_ledgers
 
         require_non_negative(bytes_per_second=bytes_per_second, grace_s=grace_s)
-        return await replicate_ledgers(self._client, plan, bytes_per_second, grace_s, on_ledger, progress)
+        return await replicate_ledgers(
+            self._client, plan, bytes_per_second, grace_s, on_ledger, progress, ignore_space=ignore_space
+        )
 
     async def plan_loss_acceptance(
         self,

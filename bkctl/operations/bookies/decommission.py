@@ -42,12 +42,13 @@ from bkctl.operations.bookies.recover import (
     require_known,
 )
 from bkctl.operations.bookies.reservations import Lease, describe_conflict, lease_token
+from bkctl.operations.bookies.space_check import SpaceCheck
 from bkctl.operations.bookies.stop_check import check_stop
 from bkctl.operations.progress import ProgressCallback, notify, report_step
 from bkctl.placement.hosts import Hosts
 from bkctl.replicas.lost_entries import ENTRY_ID_MAX
 from bkctl.runtime.tasks import cancel
-from bkctl.runtime.text import count_of, format_bytes
+from bkctl.runtime.text import count_of
 from bkctl.types import BookieId, LedgerId
 
 _PAUSE_S = 2.0  # before another attempt at the ledgers that could not be moved
@@ -120,8 +121,15 @@ async def plan_decommission(
     reservation, writable = reserved.pop(bookie_id, None), frozenset(await store.registration.writable())
     others = writable.difference([bookie_id], reserved, also_leaving)
     hosts = await client.chooser.hosts()
+    space = await SpaceCheck.start(client, also_leaving | {bookie_id}, others)
     found = await find_affected_ledgers(
-        store, frozenset([bookie_id]), others=others, progress=progress, streamed=streamed, hosts=hosts
+        store,
+        frozenset([bookie_id]),
+        others=others,
+        progress=progress,
+        streamed=streamed,
+        hosts=hosts,
+        space=None if also_leaving else space,
     )
     if not found.count:
         await require_known(store, frozenset([bookie_id]))
@@ -144,8 +152,9 @@ async def plan_decommission(
                 others=others,
                 progress=without_notices(progress),
                 hosts=hosts,
+                space=space,
             )
-        refusal = await _lack_of_capacity(client, moving, others, hosts) if moving.count else None
+        refusal = (_lack_of_bookies(client, moving, others, hosts) or space.problem) if moving.count else None
         if not refusal and bookie_id in writable:
             refusal = await _lack_of_ack_quorum(client, bookie_id, frozenset(reserved), progress)
         if refusal and reserved:
@@ -153,7 +162,7 @@ async def plan_decommission(
     return DecommissionPlan(bookie_id, found, refusal, only_if_down=only_if_down, also_leaving=also_leaving)
 
 
-async def _lack_of_capacity(
+def _lack_of_bookies(
     client: BookKeeper, found: AffectedLedgers, others: frozenset[BookieId], hosts: Hosts
 ) -> str | None:
     client.chooser.require_policy()
@@ -166,11 +175,6 @@ async def _lack_of_capacity(
             else f"the cluster has only {count_of(len(others), 'other writable bookie')}; add a bookie"
         )
         return f"no replacement bookie for {ledgers} (for example ledger {stuck[0]}), because {why}"
-    if (free := await _free_bytes(client, others)) is not None and free < found.size_bytes:
-        needed = format_bytes(found.size_bytes)
-        return (
-            f"the other bookies have {format_bytes(free)} free, but its ledgers need {needed}; add capacity"
-        )
     return None
 
 
@@ -196,16 +200,6 @@ async def _lack_of_ack_quorum(
             f" ok-to-stop {bookie_id}'); add a bookie, or close the ledgers with 'bkctl ledger recover'"
         )
     return None
-
-
-async def _free_bytes(client: BookKeeper, bookies: frozenset[BookieId]) -> int | None:
-    """Return the free disk space of the bookies together, or None if one of them does not report it."""
-    try:
-        await client.metadata.addresses.prefetch(bookies)
-        responses = await asyncio.gather(*(client.pool.channel(b).bookie_info() for b in bookies))
-    except BkctlError:
-        return None
-    return sum(free for _, free in responses)
 
 
 def parse_entry_ranges(entries: Mapping[int, Iterable[tuple[int, int | None]]]) -> AcceptedLoss:

@@ -22,6 +22,8 @@ from bkctl.autorecovery.components import ReplicationComponents
 from bkctl.autorecovery.session_guard import SessionGuard
 from bkctl.autorecovery.worker.fragment_replicator import UnreadableEntriesError
 from bkctl.autorecovery.worker.ledger_replicator import LedgerReplicator
+from bkctl.autorecovery.worker.ranking import Ranking
+from bkctl.autorecovery.worker.space_budget import NoSpaceError, Shortage
 from bkctl.autorecovery.worker.stray_replicas import adopt_stray_replica
 from bkctl.errors import (
     BkctlError,
@@ -163,6 +165,7 @@ class Evacuation:
         self._replicator = LedgerReplicator(
             parts.client, parts.bookie_check, parts.fragment_replicator, grace_s=grace_s
         )
+        self._budget = parts.fragment_replicator.budget
         self._evacuating = evacuating
         self._holder = holder
         self._skip_open = skip_open
@@ -170,6 +173,7 @@ class Evacuation:
         self._guard = SessionGuard(parts.client.metadata.tree)
         self._locked: set[LedgerId] = set()  # or maybe locked, where a reply was lost
         self._not_before_s: dict[LedgerId, float] = {}
+        self._shortages: dict[LedgerId, Sequence[Shortage]] = {}  # of the ledgers that wait for other copies
         self._tries: dict[LedgerId, int] = {}
         self.waits: dict[LedgerId, str] = {}  # why a ledger has to wait
         self.lost: dict[LedgerId, list[LostRange]] = {}  # entries without an intact replica
@@ -200,10 +204,18 @@ class Evacuation:
         for ledger_id in list(self._locked):
             await self._unlock(ledger_id)
         now_s = asyncio.get_running_loop().time()
-        due = [i for i in ledger_ids if self._not_before_s.get(i, 0) <= now_s]
-        await for_each(lambda ledger_id: self._take(ledger_id, settle), due, _LEDGERS_AT_ONCE)
+        await self._budget.refresh({each.bookie_id for some in self._shortages.values() for each in some})
+        due = [i for i in ledger_ids if self._not_before_s.get(i, 0) <= now_s and not self._is_contended(i)]
+        for group in await Ranking(self._store).groups(due):
+            await for_each(lambda ledger_id: self._take(ledger_id, settle), group, _LEDGERS_AT_ONCE)
+
+    def _is_contended(self, ledger_id: LedgerId) -> bool:
+        return self._budget.is_contended(self._shortages.get(ledger_id, ()))
 
     async def _take(self, ledger_id: LedgerId, settle: OnLedgerDone) -> None:
+        if self._is_contended(ledger_id):
+            return
+        self._shortages.pop(ledger_id, None)
         self._locked.add(ledger_id)
         if not await self._underreplication.lock(ledger_id, self._holder):
             self._locked.discard(ledger_id)
@@ -225,6 +237,10 @@ class Evacuation:
         except NoSuchLedgerOnMetadataServerError:
             settle(ledger_id, EvacuationOutcome.DELETED, None)
         except BkctlError as error:
+            if isinstance(error, NoSpaceError) and error.is_contended:
+                self._wait(ledger_id, 0, str(error))
+                self._shortages[ledger_id] = error.shortages
+                return
             self._tries[ledger_id] = tries = self._tries.get(ledger_id, 0) + 1
             if tries == _ATTEMPTS_MAX:
                 await self._identify_lost_entries(ledger_id, error)

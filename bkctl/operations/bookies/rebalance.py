@@ -17,7 +17,7 @@ from bkctl.formats import isolation, ledger_metadata
 from bkctl.formats.ledger_path import parse_ledger_path
 from bkctl.metadata.cluster import read_instance_id
 from bkctl.metadata.store import MetadataStore
-from bkctl.operations.bookies.evacuation import OnLedgerDone
+from bkctl.operations.bookies.evacuation import EvacuationOutcome, OnLedgerDone
 from bkctl.operations.bookies.recover import MoveResult, RecoveryOptions, move_replicas
 from bkctl.operations.bookies.relocation import Rebalancer, replicas_by_bookie
 from bkctl.operations.metadata.undo_records import recent_changes
@@ -67,6 +67,15 @@ class RebalancePlan:
         for move in self.balance.moves:
             sizes[move.replicas.ledger_id] += move.replicas.size_bytes
         return dict(sizes)
+
+
+def uncollected_bytes(plan: RebalancePlan, result: MoveResult) -> dict[BookieId, int]:
+    """Return the moved bytes that each bookie still stores, unless it has begun to collect them."""
+    found = {bookie_id: disk.leaving_bytes for bookie_id, disk in plan.disks.items()}
+    for replicas, _ in plan.balance.moves:
+        if result.outcomes.get(replicas.ledger_id) is EvacuationOutcome.OK:
+            found[replicas.bookie_id] += replicas.size_bytes
+    return {b: size_bytes for b, size_bytes in found.items() if size_bytes and b not in result.collecting}
 
 
 async def rebalance(
@@ -151,7 +160,7 @@ async def _read_disks(client: BookKeeper, progress: ProgressCallback | None) -> 
     bookies = sorted(listed.registered.difference(reserved))
     await client.metadata.addresses.prefetch(bookies)
     results = await asyncio.gather(
-        *(client.pool.channel(bookie_id).bookie_info() for bookie_id in bookies), return_exceptions=True
+        *(client.pool.channel(bookie_id).capacity() for bookie_id in bookies), return_exceptions=True
     )
     disks = {}
     for bookie_id, result in zip(bookies, results, strict=True):
@@ -161,9 +170,14 @@ async def _read_disks(client: BookKeeper, progress: ProgressCallback | None) -> 
             )
         elif isinstance(result, BaseException):
             raise result
-        elif result[0] > 0:
-            total, free = result
-            disks[bookie_id] = Disk(total, max(0, total - free), writable=bookie_id in writable)
+        elif result.total_bytes > 0:
+            used_bytes = max(0, result.total_bytes - result.free_bytes)
+            disks[bookie_id] = Disk(
+                result.total_bytes,
+                used_bytes,
+                writable=bookie_id in writable,
+                capacity=result.after_collection(),
+            )
     if not disks:
         raise BookieHandleNotAvailableError("no bookie reports its disk usage; see 'bkctl bookie list'")
     return disks

@@ -45,6 +45,7 @@ from bkctl.operations.bookies.evacuation import (
     open_fragments_on,
 )
 from bkctl.operations.bookies.forecast import Forecast
+from bkctl.operations.bookies.space_check import SpaceCheck
 from bkctl.operations.progress import ProgressCallback, notify, report_step
 from bkctl.placement.hosts import NO_HOSTS, Hosts
 from bkctl.replicas.fragments import LedgerFragment, with_replacement
@@ -172,7 +173,7 @@ class RecoveryOptions:
     """How replicas are moved.
 
     `bytes_per_s` is 0 for no limit. A writer that adds nothing for `grace_s` may be fenced. The `excluded`
-    bookies receive no replicas.
+    bookies receive no replicas. With `ignore_space`, copies also start where they do not fit.
     """
 
     bytes_per_s: float = 0
@@ -180,6 +181,7 @@ class RecoveryOptions:
     skip_open: bool = False
     given_up: AcceptedLoss | None = None
     excluded: frozenset[BookieId] = frozenset()
+    ignore_space: bool = False
 
     def __post_init__(self) -> None:
         require_non_negative(bytes_per_second=self.bytes_per_s, grace_s=self.grace_s)
@@ -193,6 +195,7 @@ async def find_affected_ledgers(
     progress: ProgressCallback | None = None,
     streamed: StreamedScan | None = None,
     hosts: Hosts = NO_HOSTS,
+    space: SpaceCheck | None = None,
 ) -> AffectedLedgers:
     """Scan the ledgers `only`, or all ledgers. `others` are the bookies that may receive replicas.
 
@@ -213,6 +216,8 @@ async def find_affected_ledgers(
                         continue
                     is_listed = streamed is None or streamed.listed is None or ledger_id in streamed.listed
                     _add_affected(found, ledger_id, metadata, evacuating, others, hosts, is_listed=is_listed)
+                    if space is not None:
+                        space.add(ledger_id, metadata)
                     if streamed is not None:
                         await streamed.on_ledger(ledger_id, metadata)
                 elif isinstance(metadata, MetadataSerializationError):
@@ -283,14 +288,20 @@ async def preview_moves(
 ) -> None:
     """Report each ensemble position that another bookie would take, without changing anything."""
     async with open_preview(client, plan.bookies, on_move) as preview:
+        space = await SpaceCheck.start(
+            client, plan.bookies, {*await client.chooser.writable()} - plan.bookies
+        )
         with report_step(progress, "planning", len(plan.ledgers.sizes)) as update:
             done = 0
             async for group in client.metadata.ledgers.read_many(list(plan.ledgers.sizes)):
                 for ledger_id, metadata in group:
                     if isinstance(metadata, LedgerMetadata) and (metadata.closed or not plan.skip_open):
                         await preview(ledger_id, metadata)
+                        space.add(ledger_id, metadata)
                 done += len(group)
                 update(done, count_of(done, "ledger"))
+    if space.problem:
+        notify(progress, space.problem)
 
 
 @asynccontextmanager
@@ -428,7 +439,9 @@ async def open_evacuation(
 ) -> AsyncIterator[tuple[Evacuation, FragmentReplicator]]:
     """Create an evacuation with its connections. `factory` can create a subclass of `Evacuation`."""
     throttle = _CountingThrottle(options.bytes_per_s, on_bytes)
-    async with replication_components(client, throttle, evacuating | options.excluded) as parts:
+    async with replication_components(
+        client, throttle, evacuating | options.excluded, ignore_space=options.ignore_space
+    ) as parts:
         evacuation = factory(
             parts,
             evacuating,

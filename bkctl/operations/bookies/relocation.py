@@ -20,6 +20,7 @@ from bkctl.placement.balance import LedgerReplicas, ReplicaMove, may_replace
 from bkctl.placement.hosts import Hosts
 from bkctl.quorum.gaps import Stripe
 from bkctl.quorum.schedule import RoundRobinSchedule
+from bkctl.replicas.space import copy_bytes
 from bkctl.types import BookieId, BookieIndex, LedgerId, LedgerMetadata
 
 
@@ -36,7 +37,14 @@ def replicas_by_bookie(ledger_id: LedgerId, metadata: LedgerMetadata) -> list[Le
             entries, ensembles = found.get(bookie_id, (0, ()))
             found[bookie_id] = entries + count, (*ensembles, segment.ensemble)
     return [
-        LedgerReplicas(entries * entry_bytes, ledger_id, bookie_id, ensembles, metadata.write_quorum_size)
+        LedgerReplicas(
+            entries * entry_bytes,
+            ledger_id,
+            bookie_id,
+            ensembles,
+            metadata.write_quorum_size,
+            index_bytes=copy_bytes(metadata, entries) - entries * entry_bytes,
+        )
         for bookie_id, (entries, ensembles) in found.items()
     ]
 

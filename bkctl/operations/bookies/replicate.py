@@ -6,12 +6,14 @@ If it is interrupted, the markers stay, and workers continue.
 import asyncio
 import enum
 import socket
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
 from bkctl.autorecovery.components import ReplicationComponents, replication_components
 from bkctl.autorecovery.session_guard import SessionGuard
 from bkctl.autorecovery.worker.ledger_replicator import LedgerReplicator
+from bkctl.autorecovery.worker.ranking import Ranking
+from bkctl.autorecovery.worker.space_budget import NoSpaceError, Shortage
 from bkctl.autorecovery.worker.throttle import ReplicationThrottle
 from bkctl.client.bookkeeper import BookKeeper
 from bkctl.errors import (
@@ -27,6 +29,7 @@ from bkctl.runtime.timestamps import now_ms
 from bkctl.types import LedgerId, LedgerMetadata
 
 _LEDGERS_AT_ONCE = 4
+_SPACE_POLL_S = 0.5
 _TICK_S = 0.01  # a sleep may end this much too early
 
 
@@ -161,17 +164,30 @@ async def replicate_ledgers(
     grace_s: float,
     on_ledger: OnReplicated | None,
     progress: ProgressCallback | None,
+    *,
+    ignore_space: bool = False,
 ) -> ReplicationResult:
     """Re-replicate a few ledgers at a time, and stop if the connection to the metadata store breaks."""
     outcomes: dict[LedgerId, ReplicationOutcome] = {}
     errors: dict[LedgerId, str] = {}
-    async with replication_components(client, ReplicationThrottle(bytes_per_s)) as parts:
+    async with replication_components(
+        client, ReplicationThrottle(bytes_per_s), ignore_space=ignore_space
+    ) as parts:
         await client.metadata.underreplication.prepare()
         replicator = OnDemandReplicator(parts, socket.gethostname(), grace_s=grace_s)
+        budget = parts.fragment_replicator.budget
+        contended: dict[LedgerId, Sequence[Shortage]] = {}
         with report_step(progress, "re-replicating", len(plan.ledgers)) as update:
 
             async def replicate(ledger_id: LedgerId) -> None:
+                if budget.is_contended(contended.get(ledger_id, ())):
+                    return
                 outcome, error = await _attempt(replicator, ledger_id)
+                if isinstance(error, NoSpaceError) and error.is_contended:
+                    contended[ledger_id] = error.shortages
+                    update(len(outcomes), f"ledger {ledger_id}: {error}")
+                    return
+                contended.pop(ledger_id, None)
                 outcomes[ledger_id] = outcome
                 if error is not None:
                     errors[ledger_id] = str(error)
@@ -179,8 +195,15 @@ async def replicate_ledgers(
                     on_ledger(ledger_id, outcome, error)
                 update(len(outcomes), f"ledger {ledger_id}")
 
-            workers = for_each(replicate, plan.ledgers, _LEDGERS_AT_ONCE)
-            await SessionGuard(client.metadata.tree).run(workers, asyncio.Event())
+            async def replicate_all() -> None:
+                for group in await Ranking(client.metadata).groups(plan.ledgers):
+                    await for_each(replicate, group, _LEDGERS_AT_ONCE)
+                while contended:
+                    await asyncio.sleep(_SPACE_POLL_S)
+                    await budget.refresh({each.bookie_id for some in contended.values() for each in some})
+                    await for_each(replicate, [*contended], _LEDGERS_AT_ONCE)
+
+            await SessionGuard(client.metadata.tree).run(replicate_all(), asyncio.Event())
     return ReplicationResult(outcomes, errors, [i for i in plan.ledgers if i not in outcomes])
 
 

@@ -9,7 +9,7 @@ import pytest
 
 from bkctl.metadata.store import MetadataStore
 from bkctl.operations import EvacuationOutcome
-from bkctl.operations.bookies import decommission, recover
+from bkctl.operations.bookies import decommission, recover, space_check
 from bkctl.operations.bookies.recover import AffectedLedgers, find_affected_ledgers
 from bkctl.types import BookieId, MetadataState
 from tests.support.module_time import shorten_sleeps
@@ -66,7 +66,7 @@ def test_an_active_writer_is_awaited_only_while_it_has_a_replacement(bkctl, uri,
         on_ledger(ledger_id, EvacuationOutcome.WRITTEN, None)
 
     monkeypatch.setattr(decommission, "move_replicas", meet_writer)
-    monkeypatch.setattr(decommission, "_free_bytes", AsyncMock(return_value=None))
+    monkeypatch.setattr(space_check, "read_capacity", AsyncMock(return_value=None))
     shorten_sleeps(monkeypatch, decommission)
     result = bkctl("bookie", "decommission", going, "--yes", "-o", "json", "-u", uri)
     (row,) = json.loads(result.out)["items"]

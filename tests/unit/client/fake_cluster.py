@@ -19,12 +19,14 @@ from bkctl.errors import (
     RequestTimeoutError,
 )
 from bkctl.formats.availability import Availability
+from bkctl.formats.disk_parts import Capacity
 from bkctl.formats.entry import read_header
 from bkctl.formats.entry_batch import CONSECUTIVE, EntryBatch
 from bkctl.formats.request_v2 import ADD_PREFIX, RECOVERY_ADD, frames_in, pack_records
 from bkctl.metadata.drivers.memory import MemoryStore, MemoryTree
 from bkctl.metadata.store import MetadataStore
 from bkctl.quorum.pending import entries_in
+from bkctl.replicas.space import stored_bytes
 from bkctl.types import BookieId, EntryId, LedgerId
 from bkctl.wire.events import IdState, LongPollResponse
 
@@ -45,10 +47,16 @@ class FakeBookie:
         self.lists = True  # else it leaves such requests unanswered, as Java's DbLedgerStorage does
         self.down = False
         self.refuse: BookKeeperError | None = None
+        self.copy_limit_bytes: int | None = 1 << 40  # for all that it stores; None: it reports no space
+        self.garbage_bytes = 0
         self.unread = 0  # bytes that the bookie does not take from its socket
         self.blocks: list[list[int]] = []  # entry ids of every block that arrived
         self.reads: list[list[int]] = []
         self.changed = asyncio.Event()
+
+    @property
+    def used_bytes(self) -> int:
+        return sum(stored_bytes(len(each), sum(map(len, each.values()))) for each in self.ledgers.values())
 
     def add(self, ledger_id: int, flags: int, entry_id: int, body: bytes) -> BookKeeperError | None:
         if self.refuse is not None:
@@ -232,6 +240,14 @@ class FakeChannel:
             self._bookie.ledgers.pop(ledger_id, None)
             return IdState.REMOVED
         return IdState.REMOVABLE if self._bookie.ledgers.get(ledger_id) else IdState.UNUSED
+
+    async def capacity(self) -> Capacity:
+        await self._reached()
+        if (limit := self._bookie.copy_limit_bytes) is None:
+            raise RequestTimeoutError("does not report its space")
+        collected = max(0, limit - self._bookie.used_bytes)
+        left = max(0, collected - self._bookie.garbage_bytes)
+        return Capacity(1 << 41, left, left, (left,), reclaimable_copy_bytes=collected - left)
 
     async def list_entries(self, ledger_id: int, identity: bytes | None = None) -> Availability:
         await self._reached()

@@ -5,8 +5,8 @@ from collections import Counter
 
 import pytest
 
+from bkctl.formats.disk_parts import Capacity
 from bkctl.placement.balance import (
-    FULL_RATIO,
     BalancePlan,
     Candidates,
     Disk,
@@ -32,7 +32,9 @@ class Cluster:
             total = draw.choice([1_000, 10_000])
             used = draw.randrange(total + 1)
             garbage = draw.choice([0, draw.randrange(used + 1)])
-            self.disks[bookie_id] = Disk(total, used, garbage, writable=draw.random() < 0.8)
+            pools = tuple(draw.randrange(total - used + 1) // 2 for _ in range(2))
+            capacity = Capacity(total, total - used, total - used, pools, (0, 1))
+            self.disks[bookie_id] = Disk(total, used, garbage, draw.random() < 0.8, capacity)
         self.ledgers: dict[LedgerId, list[Ensemble]] = {}
         self.write_quorums: dict[LedgerId, int] = {}
         self.replicas: list[LedgerReplicas] = []
@@ -85,8 +87,10 @@ def test_every_move_makes_disks_more_even_and_replicas_no_less_safe(seeds: range
             assert all(now >= was for now, was in zip(cluster.places(ledger_id), before, strict=True))
             old, new = disks[giver], disks[target]
             disks[giver] = Disk(old.total_bytes, old.used_bytes, old.leaving_bytes + size)
-            disks[target] = Disk(new.total_bytes, new.used_bytes + size, new.leaving_bytes)
-            assert disks[target].fill <= min(FULL_RATIO, disks[giver].projected_fill + 1e-9)
+            assert size <= new.capacity.copy_bytes_for(ledger_id)
+            left = new.capacity.after_copy(ledger_id, size)
+            disks[target] = Disk(new.total_bytes, new.used_bytes + size, new.leaving_bytes, capacity=left)
+            assert disks[target].fill <= disks[giver].projected_fill + 1e-9
             assert skew(disks) <= apart + 1e-9
             apart = skew(disks)
         givers = {move.replicas.bookie_id for move in plan.moves}

@@ -17,7 +17,7 @@ from bkctl.cli.progress import open_ended_progress
 from bkctl.cli.render import Column
 from bkctl.cli.shared.id_lists import listed_ledgers
 from bkctl.cli.shared.impact import assess_impact
-from bkctl.cli.shared.replica_moves import live_row_writer
+from bkctl.cli.shared.replica_moves import IgnoreSpace, live_row_writer
 from bkctl.cli.traits import Traits
 from bkctl.errors import BkctlError, MetadataUnreachableError
 from bkctl.runtime.text import count_of, first_of
@@ -41,6 +41,7 @@ def replicate(
             help="Limit copying to this many bytes per second. Default: no limit.",
         ),
     ] = None,
+    ignore_space: IgnoreSpace = False,
 ) -> None:
     """Re-replicate ledgers now, and wait for the result: `bkctl autorecovery replicate 42`.
 
@@ -57,7 +58,7 @@ def replicate(
     continues without a lost bookie.
     """
     wanted = listed_ledgers(ledgers, "ReplicationResultList")
-    states = run(_replicate(metadata_uri_to_change(), wanted, rate or 0), busy=True)
+    states = run(_replicate(metadata_uri_to_change(), wanted, rate or 0, ignore_space), busy=True)
     if states["failed"]:
         raise typer.Exit(ExitCode.INTEGRITY)
     if states["busy"]:
@@ -66,7 +67,9 @@ def replicate(
         raise typer.Exit(ExitCode.NOT_FOUND)
 
 
-async def _replicate(uri: str, wanted: list[LedgerId], bytes_per_s: float) -> Counter[str]:
+async def _replicate(
+    uri: str, wanted: list[LedgerId], bytes_per_s: float, ignore_space: bool
+) -> Counter[str]:
     states = Counter[str]()
     async with open_admin(uri) as admin:
         if is_dry_run() and len(wanted) == 1:  # among several ledgers, a deleted one is no error
@@ -89,7 +92,9 @@ async def _replicate(uri: str, wanted: list[LedgerId], bytes_per_s: float) -> Co
                 writer.flush()
                 update(states.total(), f"of {count_of(len(wanted), 'ledger')}")
 
-            result = await admin.replicate(plan, bytes_per_second=bytes_per_s, on_ledger=write)
+            result = await admin.replicate(
+                plan, bytes_per_second=bytes_per_s, ignore_space=ignore_space, on_ledger=write
+            )
             writer.end()
     if result.unfinished:
         raise MetadataUnreachableError(

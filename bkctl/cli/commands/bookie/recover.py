@@ -19,6 +19,7 @@ from bkctl.cli.shared.replica_moves import (
     COLLECTS_GARBAGE,
     MOVE_RESULT_COLUMNS,
     Grace,
+    IgnoreSpace,
     MoveRows,
     NoGc,
     Rate,
@@ -63,6 +64,7 @@ def recover(
     rate: Rate = None,
     grace: Grace = "30s",
     no_gc: NoGc = False,
+    ignore_space: IgnoreSpace = False,
 ) -> None:
     """Move the replicas of bookies to other bookies, in every ledger that names them.
 
@@ -115,6 +117,7 @@ def recover(
                 bytes_per_second=bytes_per_s,
                 grace_s=grace_s,
                 collect_garbage=not no_gc,
+                ignore_space=ignore_space,
                 on_ledger=rows.write,
                 result=rows.result,
                 progress=progress,

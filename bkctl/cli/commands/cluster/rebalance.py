@@ -16,7 +16,7 @@ from bkctl.cli.render import Column, RowWriter
 from bkctl.cli.run_admin import run_admin
 from bkctl.cli.shared.replica_moves import COLLECTS_GARBAGE, MOVE_RESULT_COLUMNS, MoveRows, NoGc, Rate
 from bkctl.cli.traits import Traits
-from bkctl.placement.balance import Disk, ReplicaMove
+from bkctl.placement.balance import ReplicaMove
 from bkctl.runtime.text import count_of, format_bytes, format_percent
 from bkctl.types import BookieId
 
@@ -88,6 +88,9 @@ def rebalance(
 
     Exit code 9: some ledgers did not move, and the output says why; 124: --timeout expired.
     """
+    from bkctl.operations.bookies.rebalance import uncollected_bytes
+    from bkctl.operations.bookies.recover import MoveResult
+
     bytes_per_s = math.ceil(rate or 0)
     uri = metadata_uri_to_plan()
     found = run_admin(
@@ -98,7 +101,7 @@ def rebalance(
     )
     if is_dry_run():
         _show_plan(found)
-        _report_imbalance(found, found.disks, max_skew / 100)
+        _report_imbalance(found, uncollected_bytes(found, MoveResult()), max_skew / 100)
         return
     if sizes := found.sizes:
         confirm_change(
@@ -124,8 +127,7 @@ def rebalance(
             )
     finally:
         rows.end()
-    waiting = {b: disk for b, disk in found.balance.disks.items() if b not in rows.result.collecting}
-    _report_imbalance(found, waiting, max_skew / 100)
+    _report_imbalance(found, uncollected_bytes(found, rows.result), max_skew / 100)
     if rows.result.failed:
         raise typer.Exit(ExitCode.PARTIAL)
 
@@ -170,13 +172,9 @@ def _move_row(one: ReplicaMove) -> dict[str, Any]:
     }
 
 
-def _report_imbalance(found: "RebalancePlan", disks: Mapping[BookieId, Disk], max_skew: float) -> None:
+def _report_imbalance(found: "RebalancePlan", uncollected: Mapping[BookieId, int], max_skew: float) -> None:
     """Explain why the disks are not balanced, or will not be after the moves."""
-    garbage = [
-        f"{format_bytes(disk.leaving_bytes)} on {bookie_id}"
-        for bookie_id, disk in sorted(disks.items())
-        if disk.leaving_bytes
-    ]
+    garbage = [f"{format_bytes(size)} on {bookie_id}" for bookie_id, size in sorted(uncollected.items())]
     if garbage:
         note(f"garbage collection has yet to free about {', '.join(garbage)}; these disks shrink only then")
     without_rack = sorted(found.disks.keys() - found.locations.keys()) if found.locations else []

@@ -21,7 +21,7 @@ from bkctl.metadata.drivers import memory
 from bkctl.metadata.generations import timeline_path
 from bkctl.metadata.maintenance import delay_path
 from bkctl.operations import MaintenanceResult, Notice, Progress
-from bkctl.operations.bookies import decommission
+from bkctl.operations.bookies import space_check
 from tests.conformance.tree_drivers import Driver, MemoryDriver
 from tests.unit.operations.bookies.restartable import poll_quickly, restartable_cluster
 
@@ -250,7 +250,7 @@ async def test_a_bookie_that_cannot_serve_a_ledger_is_no_replacement(monkeypatch
     async with restartable_cluster(MemoryDriver(), 3) as cluster:
         await cluster.ledger(["b0", "b1"], (2, 2), closed=False)
         cluster.bookies["b2"].limbo = True
-        monkeypatch.setattr(decommission, "_free_bytes", AsyncMock(return_value=None))
+        monkeypatch.setattr(space_check, "read_capacity", AsyncMock(return_value=None))
         admin = await cluster.admin()
         assert objections(await admin.start_maintenance("b0")) == ["ack_quorum"]
         assert "ack quorum" in (await admin.plan_decommission("b0")).refusal

@@ -10,7 +10,7 @@ import pytest
 from bkctl.errors import BookieHandleNotAvailableError, ConflictError, RefusedError
 from bkctl.metadata.generations import timeline_path
 from bkctl.operations.api.directories import DirectoryOperations
-from bkctl.operations.bookies import decommission
+from bkctl.operations.bookies import decommission, space_check
 from bkctl.operations.bookies.directories import LedgerDirectory
 from bkctl.operations.bookies.reservations import Lease
 from tests.conformance.tree_drivers import MemoryDriver
@@ -88,7 +88,7 @@ async def test_a_decommission_reserves_its_bookie_before_it_makes_it_read_only(m
             assert not await admin.start_maintenance("b1")
             raise RefusedError("no admin service")
 
-        monkeypatch.setattr(decommission, "_free_bytes", AsyncMock(return_value=None))
+        monkeypatch.setattr(space_check, "read_capacity", AsyncMock(return_value=None))
         monkeypatch.setattr(decommission, "_make_read_only", make_read_only)
         with pytest.raises(RefusedError, match="no admin service"):
             await admin.decommission(await admin.plan_decommission("b0"))
