@@ -7,7 +7,7 @@ In case of doubt, nothing is garbage. Invariants:
 2. The listing is complete, or an error aborts the pass. An empty listing is not trusted in an old cluster
    that has no instance id.
 3. Each unlisted ledger is then looked up individually, and is garbage only if it does not exist. If it does
-   exist, the listing was incomplete, and the pass is aborted.
+   exist, it was restored meanwhile, and is kept. If the store still does not list it, the pass is aborted.
 4. A ledger that has moved to other bookies is garbage only if they have its entries (see `replica_check`),
    and neither its metadata nor its replication lock changed during that verification.
 5. Before the final metadata check, a ledger becomes pending in `Removals`. A later request for its entry
@@ -30,6 +30,7 @@ from array import array
 from collections.abc import AsyncGenerator, Iterator, Mapping, Sequence
 from contextlib import AsyncExitStack, aclosing
 from dataclasses import dataclass
+from itertools import compress
 
 import numpy as np
 from numpy.typing import NDArray
@@ -193,20 +194,35 @@ class GarbageLedgerFinder:
         if not garbage.size:
             return
         await self._deletions.record_deleted(garbage, local)
+        restored: set[LedgerId] = set()
         try:
             for group in self._groups(garbage):
                 self._removals.set_pending(Removal.DELETION_PENDING, group)
                 if await self.read_pause():
                     return
-                yield await self._confirm_deleted(group, grace_s)
+                restored.update(await self._find_restored(group))
+                yield await self._confirm_deleted([each for each in group if each not in restored], grace_s)
         finally:
             self._removals.set_pending(Removal.DELETION_PENDING, ())
-        await self._deletions.forget_handed_off(garbage)
+        await self._deletions.forget_handed_off(garbage[~np.isin(garbage, [*restored])])
+
+    async def _find_restored(self, group: list[LedgerId]) -> list[LedgerId]:
+        """Return the ledgers that exist again. Raises CorruptDataError if a new listing omits one too."""
+        restored = list(compress(group, await asyncio.gather(*map(self._exists, group))))
+        if not restored:
+            return []
+        unlisted = set(restored)
+        async for ledger_ids in self._store.ledgers.ranges(first=restored[0]):
+            unlisted.difference_update(ledger_ids)
+            if not unlisted:
+                break
+        for ledger_id in restored:
+            self._removals.deleted.cancel(ledger_id)
+            if ledger_id in unlisted and await self._exists(ledger_id):
+                raise CorruptDataError(f"ledger {ledger_id} is in the metadata store, which did not list it")
+        return restored
 
     async def _confirm_deleted(self, group: list[LedgerId], grace_s: float | None) -> list[LedgerId]:
-        for ledger_id, exists in zip(group, await asyncio.gather(*map(self._exists, group)), strict=True):
-            if exists:
-                raise CorruptDataError(f"ledger {ledger_id} is in the metadata store, which did not list it")
         if grace_s is not None:
             found, periods = await self._deletion_fingerprints(group), self._removals.deleted
             group = [each for each in group if periods.has_expired(each, found[each], grace_s, now_s())]

@@ -51,6 +51,34 @@ async def test_an_empty_listing_of_a_cluster_without_an_instance_id_deletes_noth
     assert held == {1}
 
 
+@pytest.mark.parametrize("is_listed", [True, False])
+async def test_a_ledger_that_returns_during_a_collection_is_an_error_only_if_unlisted(
+    tmp_path, monkeypatch, is_listed
+):
+    async with world(tmp_path) as w:
+        restored, deleted = [await w.written(described([ME])) for _ in range(2)]
+        node = await w.store.tree.get(path := w.store.ledgers._path(restored))
+        for ledger_id in (restored, deleted):
+            await w.store.ledgers.delete(ledger_id)
+        ledgers = w.server.store.ledgers
+        exists = ledgers.exists
+
+        async def no_ranges(**_):
+            yield []
+
+        async def undo_first(ledger_id):
+            if ledger_id == restored and not await exists(restored):
+                await w.store.tree.create(path, node.data, parents=True)
+            return await exists(ledger_id)
+
+        monkeypatch.setattr(ledgers, "exists", undo_first)
+        if not is_listed:
+            monkeypatch.setattr(ledgers, "ranges", no_ranges)
+        error = await w.collect()
+        assert not error if is_listed else "did not list it" in str(error)
+        assert w.held() == ({restored} if is_listed else {restored, deleted})
+
+
 @pytest.mark.parametrize("step", ["children", "exists"], ids=["listing", "second lookup"])
 async def test_nothing_is_deleted_if_the_store_is_wiped_during_a_collection(
     tmp_path: Path, step: str
