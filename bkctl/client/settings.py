@@ -1,5 +1,6 @@
 """The settings of a client, other than the metadata service URI."""
 
+from collections.abc import Iterable
 from dataclasses import dataclass, field, fields
 
 from bkctl.config.security import AccessSettings
@@ -157,7 +158,7 @@ class ClientSettings(AccessSettings):
     isolation_groups: tuple[str, ...] = ()
     """The groups of Pulsar's rack mapping for ledgers whose metadata names none (isolationBookieGroups).
 
-    If empty, any bookie may be used.
+    If empty, any bookie may be used. Like every list here, it can also be a string with commas.
     """
     secondary_isolation_groups: tuple[str, ...] = ()
     """The groups to use when those have too few writable bookies (secondaryIsolationBookieGroups)."""
@@ -174,6 +175,8 @@ class ClientSettings(AccessSettings):
     def __post_init__(self) -> None:
         for setting in fields(self):
             value = getattr(self, setting.name)
+            if isinstance(setting.default, tuple) and value is not None:
+                object.__setattr__(self, setting.name, _names(setting.name, value))
             if not isinstance(value, int) or isinstance(value, bool):
                 continue
             lowest = 0 if setting.name in _MAY_BE_ZERO else 1
@@ -192,3 +195,14 @@ class UnplaceableSettings(ClientSettings):
     """The settings of a client whose configured placement cannot be honoured. It chooses no bookies."""
 
     reason: str = ""
+
+
+def _names(setting: str, value: object) -> tuple[str, ...]:
+    """Return the items of a list setting. A string is split at commas, as in a configuration file."""
+    if isinstance(value, str):
+        return tuple(filter(None, map(str.strip, value.split(","))))
+    if isinstance(value, Iterable):
+        names = tuple(value)
+        if all(isinstance(name, str) for name in names):
+            return names
+    raise BadInputError(f"client setting {setting}: give a str or a list of str, not {value!r:.60}")

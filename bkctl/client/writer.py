@@ -24,7 +24,7 @@ from functools import partial
 from types import TracebackType
 from typing import Any, Self
 
-from bkctl.client.arguments import payload_bytes
+from bkctl.client.arguments import payload_bytes, payload_list
 from bkctl.client.ensemble.actions import ActionRunner
 from bkctl.client.ensemble.bookie_watcher import BookieWatcher
 from bkctl.client.repair.backfill import Backfill
@@ -247,7 +247,7 @@ class LedgerWriter:
             IncorrectParameterError: `payloads` is empty, or a payload does not fit into a frame.
         """
         if type(payloads) is not list:
-            payloads = list(payloads)  # a generator can be consumed only once
+            payloads = payload_list(payloads)  # a generator can be consumed only once
         if not payloads:
             raise IncorrectParameterError("no payload to add")
         if set(map(type, payloads)) != {bytes}:

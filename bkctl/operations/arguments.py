@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable
 
-from bkctl.client.arguments import checked_ledger_id
+from bkctl.client.arguments import check_collection, checked_ledger_id
 from bkctl.errors import IncorrectParameterError
 from bkctl.types import LedgerId
 
@@ -19,9 +19,13 @@ def valid_ledger_id(ledger_id: int) -> LedgerId:
 
 def ledger_id_list(ledger_ids: Iterable[int]) -> list[LedgerId]:
     """Return the ids in their order, without duplicates. Raises IncorrectParameterError."""
+    check_collection("the ledger ids", ledger_ids, "a list of int")
     return list(dict.fromkeys(map(valid_ledger_id, ledger_ids)))
 
 
 def string_list(names: Iterable[str]) -> list[str]:
     """Return the names as a list. A single string counts as one name, not as a sequence of characters."""
-    return [names] if isinstance(names, str) else list(names)
+    if isinstance(names, str):
+        return [names]
+    check_collection("the names", names, "a str or a list of str")
+    return list(names)

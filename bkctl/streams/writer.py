@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from types import TracebackType
 from typing import Any, Self
 
-from bkctl.client.arguments import payload_bytes
+from bkctl.client.arguments import payload_bytes, payload_list
 from bkctl.client.writer import LedgerWriter
 from bkctl.errors import (
     BadInputError,
@@ -172,7 +172,7 @@ class LogWriter:
             A future that resolves to the positions of the first and the last record once all are durable.
         """
         if type(payloads) is not list:
-            payloads = list(payloads)  # a generator can be consumed only once
+            payloads = payload_list(payloads)  # a generator can be consumed only once
         if not payloads:
             raise BadInputError("no record to write")
         if payload_sizes(payloads) is None:

@@ -4,6 +4,7 @@ from collections.abc import AsyncIterable, AsyncIterator, Callable, Iterable
 from contextlib import aclosing, nullcontext
 from typing import TYPE_CHECKING
 
+from bkctl.client.arguments import check_collection
 from bkctl.errors import BadInputError
 from bkctl.operations.api.base import AdminBase, undoable
 from bkctl.operations.arguments import ledger_id_list, valid_ledger_id
@@ -125,6 +126,7 @@ class CheckOperations(AdminBase):
                 for ledger in ledgers:
                     yield scope(ledger)
 
+        check_collection("ledgers", ledgers)
         require_positive(entries_per_second=entries_per_second)
         return await verify_ledgers(self._client, scopes(), entries_per_second, on_bad, on_ledger, progress)
 

@@ -3,6 +3,7 @@
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from typing import TYPE_CHECKING
 
+from bkctl.client.arguments import check_collection
 from bkctl.errors import RefusedError
 from bkctl.operations.api.base import AdminBase, changing
 from bkctl.operations.api.declaration import unless_raised
@@ -232,6 +233,7 @@ class MaintenanceOperations(AdminBase):
 
         require_positive(bookie_timeout_s=bookie_timeout_s)
         require_non_negative(pause_s=pause_s)
+        check_collection("environment", environment, "a dict")
         options = RestartOptions(bookie_timeout_s, pause_s, parse_ignored(ignore), environment)
         result = RollingRestartResult() if result is None else result
         await RollingRestart(self._store, self._credentials, plan, options, result, progress).run()

@@ -4,6 +4,7 @@ from collections.abc import Callable, Container, Iterable, Mapping
 from contextlib import nullcontext
 from typing import TYPE_CHECKING
 
+from bkctl.client.arguments import check_collection
 from bkctl.errors import BadInputError
 from bkctl.operations.api.base import AdminBase, undoable
 from bkctl.operations.api.declaration import unless_raised
@@ -67,6 +68,7 @@ class ReplicaOperations(AdminBase):
         from bkctl.operations.bookies.recover import StreamedScan, open_preview
 
         client, parsed = self._client, parse_bookie_id(bookie_id)
+        check_collection("listed", listed)
         others = parse_bookie_ids(also_leaving) - {parsed}
         async with (
             open_preview(client, frozenset([parsed]), on_move, others)
@@ -104,6 +106,9 @@ class ReplicaOperations(AdminBase):
         """
         from bkctl.operations.bookies.decommission import parse_entry_ranges, plan_loss
 
+        check_collection("entries", entries, "a dict")
+        for ranges in entries.values():
+            check_collection("each value of entries", ranges, "a list of (first, last)")
         return await plan_loss(self._client, plan, parse_entry_ranges(entries), progress)
 
     @undoable(succeeded=lambda result: result.removed, targets=("bookie_id",))

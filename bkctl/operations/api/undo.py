@@ -89,7 +89,7 @@ class UndoOperations(AdminBase):
         """
         from bkctl.operations.metadata.undo_plans import UndoPlan, resolve_record, undo_record
 
-        found, only = resolve_record(record), tuple(ledger_id_list(ledger_ids))
+        only, found = tuple(ledger_id_list(ledger_ids)), resolve_record(record)
         return UndoPlan(found, only, await undo_record(self._client, found, only, progress, apply=False))
 
     @undoable(succeeded=lambda result: not result.blocked, targets=("ledger_ids",))

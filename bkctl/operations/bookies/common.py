@@ -25,7 +25,7 @@ def parse_bookie_id(name: str) -> BookieId:
 
 def parse_bookie_list(names: str | Iterable[str]) -> list[BookieId]:
     """Validate one bookie id or several, and remove duplicates. Raises BadInputError."""
-    return list(dict.fromkeys(map(parse_bookie_id, [names] if isinstance(names, str) else names)))
+    return list(dict.fromkeys(map(parse_bookie_id, [names] if isinstance(names, str | bytes) else names)))
 
 
 def parse_bookie_ids(names: str | Iterable[str]) -> frozenset[BookieId]:

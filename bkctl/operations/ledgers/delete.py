@@ -12,6 +12,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from bkctl.client.arguments import check_collection
 from bkctl.errors import BkctlError, ConflictError, IncorrectParameterError, MetadataSerializationError
 from bkctl.metadata.ledgers import LedgerManager
 from bkctl.operations.arguments import valid_ledger_id
@@ -63,6 +64,8 @@ async def plan_deletion(
     store: "MetadataStore", targets: Iterable[int | str], progress: ProgressCallback | None
 ) -> LedgerDeletionPlan:
     """Read the ledgers, and warn if any of them is a segment of a stream."""
+    targets = [targets] if isinstance(targets, str) and targets else targets
+    check_collection("targets", targets)
     unique = tuple(dict.fromkeys(map(_valid_target, targets)))
     created_ms: dict[LedgerId, int | None] = {}
     corrupt: list[LedgerId] = []

@@ -5,6 +5,7 @@ from collections.abc import AsyncGenerator, AsyncIterator, Mapping
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, NamedTuple
 
+from bkctl.client.arguments import check_collection
 from bkctl.errors import BadInputError, MetadataSerializationError
 from bkctl.formats.bookie_id import parse as parse_bookie_id
 from bkctl.operations.progress import ProgressCallback, notify, report_step
@@ -98,6 +99,7 @@ class LedgerFilter:
                 state = MetadataState[state.upper().replace("-", "_")]
             except KeyError:
                 raise BadInputError(f"unknown state '{state}'; use open, in_recovery or closed") from None
+        check_collection("custom_metadata", custom_metadata, "a dict")
         pairs = tuple((custom_metadata or {}).items())
         if not all(isinstance(value, bytes) for _, value in pairs):
             raise BadInputError("the values of custom_metadata must be bytes; use str.encode()")
