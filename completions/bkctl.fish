@@ -280,7 +280,7 @@ complete -c bkctl -n '__bkctl_at bookie' -a ok-to-stop -d 'Check whether bookies
 complete -c bkctl -n '__bkctl_at bookie' -a readonly -d 'Make bookies read-only for maintenance, or writable again.'
 complete -c bkctl -n '__bkctl_at bookie' -a decommission -d 'Remove bookies: move their replicas to others, then delete their cookies.'
 complete -c bkctl -n '__bkctl_at bookie' -a recover -d 'Move the replicas of bookies to other bookies, in every ledger that names them.'
-complete -c bkctl -n '__bkctl_at bookie' -a expand -d 'Add empty directories to a stopped bookie.'
+complete -c bkctl -n '__bkctl_at bookie' -a expand -d 'Add directories to a stopped, empty bookie.'
 complete -c bkctl -n '__bkctl_at bookie' -a log-level -d 'Change how much running bookies log, until they restart.'
 complete -c bkctl -n '__bkctl_at bookie' -a flush -d 'Flush bookies\' memory to their entry logs and indexes.'
 complete -c bkctl -n '__bkctl_at bookie' -a id -d 'Show the id and the address that a bookie gets here.'

@@ -189,7 +189,8 @@ _ALL = (
         Severity.WARNING,
         "One directory of the bookie is full and accepts no more entries. Its other directories may still "
         "have free space. Delete ledgers, remove foreign files, or grow the disk. The directory then accepts "
-        "entries again by itself.",
+        "entries again by itself. A bookie with ledgers cannot get another directory, so to use a new disk, "
+        "copy the directory to it while the bookie is stopped, or run a second bookie on it and rebalance.",
         "bkctl bookie why-readonly {subject}",
     ),
     Explanation(

@@ -377,5 +377,8 @@ def _verify(master: Cookie, cookie: Cookie, where: str) -> None:
     if found:
         message = f"{where} does not match this bookie: {'; '.join(map(str, found))}"
         if not cookie_format.differences(master, cookie, allow_expansion=True):
-            message += "; to add directories, run 'bkctl bookie expand' (allowStorageExpansion has no effect)"
+            message += (
+                "; run 'bkctl bookie expand', which adds directories to an empty bookie, and otherwise prints"
+                " how to use the new disk (allowStorageExpansion has no effect)"
+            )
         raise BookieStartError(message)

@@ -209,6 +209,10 @@ class Operator:
             _, difference = self._compare(step, command, (0,))
         assert not difference, difference
 
+    def start_bookie(self, words: str) -> None:
+        """Run a bookie in the foreground of another terminal, until the test ends."""
+        self._prod.cluster.keep(closing(self._start(self._next(words)))).wait_for(["ready b1:3182"])
+
     def systemctl(self, verb: str) -> None:
         """Start or stop b1 in the place of systemd."""
         self._next(f"sudo systemctl {verb} bookie")
@@ -235,7 +239,8 @@ class Operator:
 
     def _start(self, step: Step) -> TerminalCommand:
         answers = [answer for line in step.shown for answer in _ANSWER.findall(line)]
-        return self.enter(step.text.replace("/data/", f"{self._prod.data}/"), answers)
+        text = re.sub(r"(?<=bookiePort=)\d+", lambda _: str(free_port()), step.text)
+        return self.enter(text.replace("/data/", f"{self._prod.data}/"), answers)
 
     def _attempt(self, step: Step, codes: Collection[int]) -> tuple[str, str]:
         with closing(self._start(step)) as command:

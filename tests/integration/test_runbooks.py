@@ -9,8 +9,10 @@ A block after a comment such as `<!-- runbook: b1 is lost -->` must be in one of
 """
 
 import os
+import re
 import shutil
 from contextlib import ExitStack, closing
+from dataclasses import replace
 
 import pytest
 
@@ -25,6 +27,8 @@ OF_THE_MACHINE = {0, 10, 11}  # `doctor` also checks the machine's clock and lim
 AUTORECOVERY = {"autoRecoveryDaemonEnabled": "true", "lostBookieRecoveryDelay": 3000}
 NO_FLUSH = {"flushInterval": 3_600_000}
 CONFIRM = "autorecovery.md#confirm-full-replication"
+LARGER_DISK = "troubleshooting.md#move-a-directory-to-a-larger-disk"
+SMALL_RESERVES = {"bkctl.ledgerReserveBytes": 1 << 20, "bkctl.queuedAddBytesMax": 1 << 20}
 SECTIONS = {}
 
 
@@ -112,8 +116,7 @@ def full_disk(prod, operator):
     disk = prod.data / "1"
     disk.mkdir(parents=True)
     prod.cluster.keep(mounted(disk, 256))
-    small_reserves = {"bkctl.ledgerReserveBytes": 1 << 20, "bkctl.queuedAddBytesMax": 1 << 20}
-    prod.add("b1", journalDirectories=disk / "journal", journalMaxBackups=0, **small_reserves)
+    prod.add("b1", journalDirectories=disk / "journal", journalMaxBackups=0, **SMALL_RESERVES)
     prod.add("b2", "b3")
     expired = prod.write(4, size_bytes=40_000)
     (garbage,) = prod.write(1)  # too small a part of its entry log for a compaction
@@ -133,6 +136,83 @@ def full_disk(prod, operator):
     operator.run("gc run")
     operator.repeat("why-readonly")
     prod.write(1)  # needs all three bookies
+
+
+def fill_the_only_bookie(prod, *, new_mib, old="1"):
+    """Make b1 read-only with ledgers of one replica, and mount an empty disk at /data/2."""
+    for name, size_mib in ((old, 64), ("2", new_mib)):
+        (prod.data / name).mkdir(parents=True)
+        prod.cluster.keep(mounted(prod.data / name, size_mib))
+    prod.add("b1", logSizeLimit=2 << 20, journalMaxSizeMB=2, journalMaxBackups=0, **SMALL_RESERVES)
+    with prod.client() as client:
+        for _ in range(8):
+            with client.create_ledger(ensemble_size=1, write_quorum_size=1, ack_quorum_size=1) as writer:
+                prod.append(writer, size_bytes=20_000)
+    prod.run("bookie flush b1:3181")
+    with (prod.data / old / "foreign").open("wb") as file:
+        os.posix_fallocate(file.fileno(), 0, shutil.disk_usage(file.name).free - (2 << 20))
+    eventually(lambda: prod.run("bookie why-readonly"), "b1 is read-only")
+
+
+def try_to_expand(prod, operator):
+    """Configure the new disk as a second directory, and give the operator the commands of the refusal."""
+    prod.cluster.stop("b1")
+    conf = prod.directory / "bk_server.conf"
+    prod.run(f"bookie config set -c {conf} ledgerDirectories={ledger_disks(prod, 2)} --yes")
+    with closing(operator.enter("bkctl bookie expand -c bk_server.conf", ())) as refused:
+        assert refused.wait() == 4
+        print(printed := refused.printed())
+    step = steps_in(LARGER_DISK)[0]
+    for command in re.findall(r"(?m)^  (.+)", printed):
+        operator.remaining.append(replace(step, text=command, shown=("[y/N] y",) * ("rebalance" in command)))
+    operator.run("config set")
+
+
+@follows(LARGER_DISK)
+def larger_disk(prod, operator):
+    fill_the_only_bookie(prod, new_mib=256)
+    operator.systemctl("stop")
+    operator.run("cp -a")
+    operator.systemctl("start")
+    operator.repeat("why-readonly")
+    operator.run("rm -r")
+
+
+@follows("troubleshooting.md#run-a-second-bookie-on-the-new-disk")
+def second_bookie(prod, operator):
+    fill_the_only_bookie(prod, new_mib=128)
+    operator.run("cp -p")
+    operator.run("config set")
+    operator.start_bookie("bookie start")
+    operator.run("rebalance")
+    operator.repeat("why-readonly")
+
+
+@follows()
+def larger_disk_as_expand_prints(prod, operator, old="1"):
+    fill_the_only_bookie(prod, new_mib=256, old=old)
+    try_to_expand(prod, operator)
+    operator.run("cp -a")
+    operator.remaining.clear()  # the other way
+    prod.cluster.start("b1")
+    eventually(lambda: not prod.run("bookie why-readonly"), "b1 is writable")
+
+
+@follows()
+def larger_disk_for_a_mount_point_as_expand_prints(prod, operator):
+    larger_disk_as_expand_prints(prod, operator, "1/ledgers")
+
+
+@follows()
+def second_bookie_as_expand_prints(prod, operator):
+    fill_the_only_bookie(prod, new_mib=128)
+    try_to_expand(prod, operator)
+    prod.cluster.start("b1")
+    assert "failed to get lock" in operator.run("cp -a", {1})  # the other way, while the bookie runs
+    operator.run("cp -p")
+    operator.start_bookie("bookie start")
+    operator.run("rebalance")
+    eventually(lambda: not prod.run("bookie why-readonly"), "b1 is writable")
 
 
 @follows("disks.md#failed-directories", "disks.md#bring-back-a-healthy-disk", "disks.md#replace-a-disk")

@@ -105,7 +105,10 @@ class DiskRoutes:
         """
         if request.method != "PUT":
             return wrong_method("Not found method. Should be PUT method")
-        text = "a running bookie cannot add directories: stop it, and use 'bkctl bookie expand'"
+        text = (
+            "a running bookie cannot add directories: stop it, and run 'bkctl bookie expand', which adds them"
+            " to an empty bookie, and otherwise prints how to use the new disk"
+        )
         return web.Response(status=500, text=text)
 
     async def _compact(self, request: web.Request) -> web.Response:

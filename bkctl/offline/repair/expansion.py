@@ -20,7 +20,7 @@ from itertools import islice
 from pathlib import Path
 
 from bkctl.config.bookie import BookieSettings, all_directories, configured_cookie
-from bkctl.errors import ConflictError, CorruptDataError, NotFoundError, RefusedError
+from bkctl.errors import ConflictError, CorruptDataError, NotFoundError
 from bkctl.formats import cookie as cookie_format
 from bkctl.formats.cookie import Cookie, split_directories
 from bkctl.offline.cookies import VERSION_NAME, read_version
@@ -88,22 +88,15 @@ def plan(settings: BookieSettings, stored: Cookie, instance_id: str | None) -> E
     return Expansion(old, new, added or tuple(left), tuple(stamped))
 
 
-def check_no_ledger_moves(directories: BookieDirectories, old_count: int, new_count: int) -> None:
-    """Raise RefusedError if a ledger in the old `directories` would map to another directory.
+def misplaced_ledgers(directories: BookieDirectories, old_count: int, new_count: int) -> list[int]:
+    """Return a few of the ledgers in the old `directories` that would map to another directory.
 
     Raises CorruptDataError, BookieStartError or OSError if the ledgers cannot be read.
     """
     if old_count == new_count:
-        return
+        return []
     moved = (i for i in _ledgers(directories) if i % old_count != i % new_count)
-    shown = list(islice(moved, _SHOWN))
-    if shown:
-        raise RefusedError(
-            f"the bookie has ledgers ({', '.join(map(str, shown))}…) that it would look for in another "
-            f"directory: with {new_count} ledger directories, ledger ID is in number ID % {new_count}, and "
-            "nothing moves it; decommission the bookie and let it collect its garbage first, or start a new "
-            "bookie on the new disks"
-        )
+    return sorted(set(islice(moved, _SHOWN)))
 
 
 def apply(expansion: Expansion, settings: BookieSettings, stamp: str) -> list[Path]:

@@ -1,6 +1,6 @@
 """Adds ledger and index directories to a stopped bookie on this machine."""
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from datetime import datetime
 from typing import NamedTuple
@@ -26,14 +26,24 @@ class ExpansionPlan(NamedTuple):
     change: expansion.Expansion
 
     @contextmanager
-    def locked(self) -> Iterator[None]:
-        """Lock the old directories. Raises RefusedError if their contents forbid the change."""
+    def locked(self, show_alternatives: Callable[[], None]) -> Iterator[None]:
+        """Lock the old directories. Raises RefusedError if their contents forbid the change.
+
+        If the reason is their ledgers, `show_alternatives` is called first.
+        """
         cookie, settings = self.stored.value, self.settings
         before = expansion.ledger_directories(cookie)
         old = BookieDirectories.of(settings.journal_directories, before, expansion.index_directories(cookie))
         with exclusive_access(old, databases=True):
             require_no_state(old, ServiceState.RESTORING)
-            expansion.check_no_ledger_moves(old, len(before), len(settings.ledger_directories))
+            count = len(settings.ledger_directories)
+            if misplaced := expansion.misplaced_ledgers(old, len(before), count):
+                show_alternatives()
+                raise RefusedError(
+                    f"the bookie has ledgers ({', '.join(map(str, misplaced))}…) that it would no longer"
+                    f" find, because it would expect ledger ID in directory number ID % {count}; nothing was"
+                    " changed; to use the new disk, follow the steps above"
+                )
             yield
 
     async def execute(self, store: MetadataStore) -> list[str]:
@@ -46,7 +56,10 @@ class ExpansionPlan(NamedTuple):
 async def plan_expansion(store: MetadataStore, bookie: BookieId, settings: BookieSettings) -> ExpansionPlan:
     """Compare the cookies with the settings. Raises RefusedError if the bookie runs."""
     if bookie in (await store.registration.sets()).registered:
-        raise RefusedError(f"bookie {bookie} is registered and running; stop it first")
+        raise RefusedError(
+            f"bookie {bookie} is registered and running; stop it first; if it has ledgers, this command"
+            " cannot add a directory, and then prints other ways to use the new disk"
+        )
     if (stored := await store.cookies.read(bookie)) is None:
         raise NotFoundError(
             f"bookie {bookie} has no cookie: it never started; its first start takes all directories"

@@ -84,4 +84,4 @@ def _remedy(activities: list[str]) -> str:
         first = ["give the journal its own disk"]
     else:
         first = [_RIVAL_REMEDIES[each] for each in activities if each in _RIVAL_REMEDIES][:1]
-    return ", ".join([*first, "use a faster disk, or add disks or bookies"])
+    return ", ".join([*first, "use a faster disk, or add bookies"])

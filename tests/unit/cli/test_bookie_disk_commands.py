@@ -219,6 +219,8 @@ def test_a_bookie_with_ledgers_is_not_expanded(bkctl: Bkctl, uri: str, tmp_path:
     refused = expanded(bkctl, configured(tmp_path, uri, 2), "--yes")
     assert refused.code == 4
     assert re.search(r"has ledgers \(3…\).*ID % 2", refused.err)
+    assert f"config set --yes -c {conf} ledgerDirectories={tmp_path}/ledgers-0\n" in refused.err
+    assert "would gain no space" in refused.err  # both directories are on one disk
     assert not (tmp_path / "ledgers-1").exists()
     ran(uri, configured(tmp_path, uri, 1), read_two)
 

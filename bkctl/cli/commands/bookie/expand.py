@@ -28,15 +28,18 @@ EXPANSION_COLUMNS = [
     columns=lambda: EXPANSION_COLUMNS,
 )
 def expand(local: BookieOptions) -> None:
-    """Add empty directories to a stopped bookie: `bkctl bookie expand -c FILE --dry-run`.
+    """Add directories to a stopped, empty bookie: `bkctl bookie expand -c FILE --dry-run`.
 
     First append the new directories to the lists in the configuration file. Then this command changes the
     bookie's cookie in all directories and in the metadata store; the old one stays as `VERSION.BACKUP-TIME`.
-    After an interruption, run it again. It refuses (exit code 4) while the bookie runs, and when the bookie
-    has ledgers that it would then look for in another directory: a ledger's id and the number of directories
-    determine its directory.
+    After an interruption, run it again. It refuses (exit code 4) while the bookie runs.
+
+    It also refuses almost every bookie that has ledgers, because a ledger's id and the number of directories
+    determine its directory. It then prints the commands that move a directory to the new disk, or that run a
+    second bookie there.
     """
     from bkctl.operations.bookies.expand import plan_expansion
+    from bkctl.operations.bookies.new_disk import describe_new_disk
 
     loaded = local.load()
     identity = resolve_own_bookie_id(loaded)
@@ -54,7 +57,12 @@ def expand(local: BookieOptions) -> None:
             "BookieExpansion", [columns | {"state": "unchanged", "backups": []}], EXPANSION_COLUMNS
         )
         return
-    with plan.locked():
+
+    def show_alternatives() -> None:
+        for line in describe_new_disk(plan.stored.value, loaded, local.conf):
+            note(line, despite_quiet=True)
+
+    with plan.locked(show_alternatives):
         with precondition():
             require_changes_allowed()
         if is_dry_run():

@@ -124,7 +124,7 @@ groups:
         annotations:
           summary: >-
             The disk of the {{ $labels.kind }} directory {{ $labels.path }} of {{ $labels.instance }} is too slow for
-            its adds. Use a faster disk, or add disks or bookies.
+            its adds. Use a faster disk, or add bookies.
           next: bkctl health
       - alert: BookieAddsThrottled
         expr: bkctl_add_bottleneck{resource="gc_throttle"} == 1

@@ -1,0 +1,90 @@
+"""Writes the instructions for using a new disk on a bookie whose ledgers forbid another directory.
+
+Neither way changes the bookie's cookie, or needs another machine or a second replica. Commands are indented,
+and each one is a single line. Its steps are joined with `&&`, so that none of them follows a failed copy.
+"""
+
+import os
+import shlex
+import shutil
+from collections.abc import Iterator, Mapping
+from itertools import count
+from pathlib import Path
+
+from bkctl.config.bookie import BookieSettings
+from bkctl.formats.cookie import Cookie
+from bkctl.offline.directories import CURRENT
+from bkctl.offline.repair.expansion import index_directories, ledger_directories
+from bkctl.runtime.text import format_bytes
+from bkctl.server.mounts import mounted_points
+
+
+def describe_new_disk(cookie: Cookie, settings: BookieSettings, conf: Path | None) -> Iterator[str]:
+    """Yield the lines for a stopped bookie whose `settings` have more ledger directories than its cookie."""
+    old = ledger_directories(cookie)
+    added = settings.ledger_directories[len(old) :]
+    restored = {"ledgerDirectories": ",".join(old)}
+    if settings.index_directories:
+        restored["indexDirectories"] = ",".join(index_directories(cookie))
+    if conf is None:
+        yield "In these commands, FILE stands for a file with the bookie's settings."
+        conf = Path("FILE")
+    yield "First restore the configuration, because the bookie cannot start with the new directories:"
+    yield _command(_config_set(conf, restored))
+    yield from _move(min(old, key=_free_bytes), max(added, key=_free_bytes))
+    yield from _second_bookie(settings, len(old), conf)
+
+
+def _move(old: str, new: str) -> Iterator[str]:
+    old, new = os.path.abspath(old), os.path.abspath(new)
+    usable_bytes = _free_bytes(old) + sum(each.lstat().st_size for each in Path(old, CURRENT).rglob("*"))
+    if (gain_bytes := _free_bytes(new) - usable_bytes) <= 0:
+        yield f"Moving {old} to the new disk would gain no space."
+        return
+    yield f"To gain {format_bytes(gain_bytes)}, move {old} to the new disk, as root:"
+    # A running bookie holds this lock, and a copy of its files would be inconsistent.
+    lock = ["flock", "--verbose", "-n", f"{old}/{CURRENT}"]
+    copy = ["mkdir", "-p", new], [*lock, "cp", "-a", f"{old}/.", new], ["sync", "-f", new]
+    if old in mounted_points():
+        yield _command(*copy, ["umount", old], ["mount", "--bind", new, old])
+        yield f"Replace the old mount in /etc/fstab with '{new} {old} none bind', and start the bookie."
+    else:
+        yield _command(*copy, ["mv", "-T", old, f"{old}.old"], ["ln", "-s", new, old])
+        yield f"Start the bookie, and delete {old}.old once it runs well."
+
+
+def _second_bookie(settings: BookieSettings, old_count: int, conf: Path) -> Iterator[str]:
+    files = ((step, conf.with_name(f"bookie-{settings.port + step}.conf")) for step in count(1))
+    step, second = next((step, file) for step, file in files if not file.exists())
+    ports = {
+        "bookiePort": settings.port,
+        "bkctl.adminPort": settings.admin_port,
+        "httpServerPort": settings.http_port,
+        "prometheusStatsHttpPort": settings.prometheus_port,
+    }
+    own = {key: str(port + step) for key, port in ports.items() if port}
+    if settings.bookie_id:
+        own["bookieId"] = f"{settings.bookie_id}-{step + 1}"
+    added = settings.ledger_directories[old_count:]
+    own |= {"journalDirectories": os.path.join(added[0], "journal"), "ledgerDirectories": ",".join(added)}
+    if settings.index_directories:
+        own["indexDirectories"] = ",".join(settings.index_directories[old_count:])
+    yield "To use both disks instead, start the bookie, and run a second one on the new disk:"
+    yield _command(["cp", "-p", str(conf), str(second)], _config_set(second, own))
+    yield _command(["bkctl", "bookie", "start", "-c", str(second)])
+    yield "While both are running, move closed ledgers to it:"
+    yield _command(["bkctl", "cluster", "rebalance", "-c", str(conf)])
+
+
+def _free_bytes(directory: str) -> int:
+    """Return the free space of a directory that may not exist yet."""
+    path = Path(directory).absolute()
+    return shutil.disk_usage(next(each for each in (path, *path.parents) if each.exists())).free
+
+
+def _config_set(conf: Path, values: Mapping[str, str]) -> list[str]:
+    return ["bkctl", "bookie", "config", "set", "--yes", "-c", str(conf), *map("=".join, values.items())]
+
+
+def _command(*steps: list[str]) -> str:
+    return f"  {' && '.join(map(shlex.join, steps))}"
