@@ -10,6 +10,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, NoReturn
 
 from bkctl import native
+from bkctl.admin.reload_socket import serve_reloads
 from bkctl.client.config_check import log_warnings, own_client_warning, with_usable_client_key
 from bkctl.config.bookie import BookieSettings
 from bkctl.config.security import client_conf_of
@@ -18,9 +19,10 @@ from bkctl.errors import BadInputError, BookieExitCode, BookieStartError, Corrup
 from bkctl.runtime.allocator import use_one_malloc_arena
 from bkctl.runtime.background_log import BackgroundLog
 from bkctl.runtime.build import build_id
-from bkctl.runtime.log_format import configured_level, log_to, message_line, print_ready
+from bkctl.runtime.log_format import LEVELS, log_to, message_line, print_ready
 from bkctl.runtime.python_gc import freeze_long_lived_objects
 from bkctl.runtime.tasks import cancel
+from bkctl.storage.pools import Cancel, run_alone
 
 if TYPE_CHECKING:
     from bkctl.autorecovery.metrics import AutorecoveryMetrics
@@ -80,7 +82,7 @@ def run_bookie(
     `replaying` receives the progress of the journal replay, which is logged by default. `on_ready` is called
     just before the `ready` line.
     """
-    log_to(sys.stderr, configured_level(logging.INFO), "%(asctime)s %(levelname)s %(message)s")
+    log_to(sys.stderr, LEVELS[settings.log_level], "%(asctime)s %(levelname)s %(message)s")
     for warning in settings.warnings:
         log.warning("%s", warning)
     log_warnings(settings)
@@ -146,7 +148,6 @@ async def _serve(
     from bkctl.server.event_reporter import EventReporter
     from bkctl.server.lifecycle import stop_timeout_s
     from bkctl.server.sd_notify import notify_ready, notify_service_manager
-    from bkctl.storage.pools import Cancel, run_alone
 
     stopping = _stop_on_signals()
     if not settings.metadata_uri:
@@ -169,16 +170,17 @@ async def _serve(
         reporter = EventReporter(server, events)
         reporting = _report_events(server, reporter, events, recovery)
         freeze_long_lived_objects()
-        announcing = asyncio.ensure_future(
-            run_alone("announce", _announce, server, exits.log, on_ready, on_cancel=Cancel.ABANDON)
-        )
-        waited: set[asyncio.Future[Any]] = {server.failed, stopping}
-        await asyncio.wait(waited | {announcing}, return_when=asyncio.FIRST_COMPLETED)
-        if announcing.done():
-            announcing.result()
-        notify_ready()
-        autorecovery_task = _start_autorecovery(server, recovery) if recovery else None
-        await asyncio.wait(waited, return_when=asyncio.FIRST_COMPLETED)
+        async with serve_reloads(server.view.reloader.reload):
+            announcing = asyncio.ensure_future(
+                run_alone("announce", _announce, server, exits.log, on_ready, on_cancel=Cancel.ABANDON)
+            )
+            waited: set[asyncio.Future[Any]] = {server.failed, stopping}
+            await asyncio.wait(waited | {announcing}, return_when=asyncio.FIRST_COMPLETED)
+            if announcing.done():
+                announcing.result()
+            notify_ready()
+            autorecovery_task = _start_autorecovery(server, recovery) if recovery else None
+            await asyncio.wait(waited, return_when=asyncio.FIRST_COMPLETED)
         failure = server.failed.result() if server.failed.done() else None
         exit_code: int = BookieExitCode.STOPPED if failure is None else BookieExitCode.BOOKIE
         if isinstance(failure, BookieStartError):  # it could not re-register
@@ -210,6 +212,7 @@ def _report_events(
     from bkctl.metadata.event_observer import EventObserver
 
     reporter.started()
+    server.view.reloader.report_to(events, server.bookie_id)
     work = [reporter.run(), EventObserver(server.store).run()]
     if recovery is not None:
         from bkctl.autorecovery.event_reporter import report_replication
@@ -296,7 +299,7 @@ def _start_autorecovery(server: "BookieServer", metrics: "AutorecoveryMetrics") 
     from bkctl.autorecovery.service import run_embedded_autorecovery
 
     memory_bytes = server.view.budget.replication_bytes
-    work = run_embedded_autorecovery(server.settings, server.bookie_id, metrics, memory_bytes)
+    work = run_embedded_autorecovery(server.view.reloader, server.bookie_id, metrics, memory_bytes)
     return asyncio.create_task(work, name="autorecovery")
 
 

@@ -29,11 +29,12 @@ _bkctl_node() { # PATH: sets verbs, options (NAME=VALUES where they take one) an
     ' events') options='-f --follow --since= --replay=@files --ledgers --no-ledgers --refresh= --no-headers --query= -h --help' ;;
     ' bookie') verbs='start config list show why-readonly probe ping du maintenance ok-to-stop readonly decommission recover expand log-level flush id files init layout format' aliases='ls=list describe=show get=show info=show inspect=show' options='-h --help' ;;
     ' bookie start') options='-c=@files --conf=@files -p= --port= -j=@directories --journal=@directories -l=@directories --ledgers=@directories -i=@directories --index=@directories --bookie-id= --advertised-address= --set= --force-read-only --accept-empty --accept-missing --pid-file=@files --standalone -h --help' ;;
-    ' bookie config') verbs='get diff lint set' aliases='show=get describe=get info=get inspect=get' options='-h --help' ;;
+    ' bookie config') verbs='get diff lint set reload' aliases='show=get describe=get info=get inspect=get' options='-h --help' ;;
     ' bookie config get') options='-c=@files --conf=@files --bookie=@bookies --no-headers --query= -h --help' places='-...' ;;
     ' bookie config diff') options='-c=@files --conf=@files --bookie=@bookies --against= --no-headers --query= -h --help' ;;
     ' bookie config lint') options='-c=@files --conf=@files --no-headers --query= -h --help' ;;
     ' bookie config set') options='-c=@files --conf=@files --dry-run --no-headers --query= -h --help' places='-...' ;;
+    ' bookie config reload') options='-c=@files --conf=@files --all --pid= --dry-run --no-headers --query= -h --help' places='@bookies...' ;;
     ' bookie list') options='--rw --ro --lost --no-headers --query= -w --watch --refresh= -h --help' ;;
     ' bookie show') options='--no-headers --query= -h --help' places='@bookies' ;;
     ' bookie why-readonly') options='-c=@files --conf=@files --no-headers --query= -h --help' places='@bookies...' ;;
@@ -47,7 +48,7 @@ _bkctl_node() { # PATH: sets verbs, options (NAME=VALUES where they take one) an
     ' bookie ok-to-stop') options='--for-restart --explain -E= --ensemble= --trust-registration --no-headers --query= -h --help' places='@bookies...' ;;
     ' bookie readonly') options='-c=@files --conf=@files --all --dry-run --no-headers --query= -h --help' places='on|off|status @bookies...' ;;
     ' bookie decommission') options='--rate= --grace= --accept-loss=@files --if-down --dry-run --no-headers --query= -h --help' places='@bookies...' ;;
-    ' bookie recover') options='--ledger=@ledgers --skip-open --rate= --grace= --no-gc --dry-run --no-headers --query= -h --help' places='@bookies...' ;;
+    ' bookie recover') options='--ledger=@ledgers --skip-open --rate= --grace= --no-gc --ignore-space --dry-run --no-headers --query= -h --help' places='@bookies...' ;;
     ' bookie expand') options='-c=@files --conf=@files -p= --port= -j=@directories --journal=@directories -l=@directories --ledgers=@directories -i=@directories --index=@directories --bookie-id= --advertised-address= --set= --dry-run --no-headers --query= -h --help' ;;
     ' bookie log-level') options='-c=@files --conf=@files --all --dry-run --no-headers --query= -h --help' places='debug|info|warning|error @bookies...' ;;
     ' bookie flush') options='-c=@files --conf=@files --all --dry-run --no-headers --query= -h --help' places='@bookies...' ;;
@@ -101,7 +102,7 @@ _bkctl_node() { # PATH: sets verbs, options (NAME=VALUES where they take one) an
     ' autorecovery list') options='--bookie=@bookies --count --no-headers --query= -w --watch --refresh= -h --help' ;;
     ' autorecovery workers') options='--stuck-after= --no-headers --query= -w --watch --refresh= -h --help' ;;
     ' autorecovery verify') options='--clear-healthy --dry-run --no-headers --query= -h --help' places='@ledgers...' ;;
-    ' autorecovery replicate') options='--rate= --dry-run --no-headers --query= -h --help' places='@ledgers...' ;;
+    ' autorecovery replicate') options='--rate= --ignore-space --dry-run --no-headers --query= -h --help' places='@ledgers...' ;;
     ' rack') verbs='show set delete check' aliases='list=show ls=show describe=show get=show info=show inspect=show rm=delete remove=delete del=delete verify=check' options='-h --help' ;;
     ' rack show') options='--no-headers --query= -w --watch --refresh= -h --help' ;;
     ' rack set') options='--group= --dry-run --no-headers --query= -h --help' places='- @bookies...' ;;

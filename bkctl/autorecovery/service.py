@@ -35,6 +35,7 @@ from bkctl.replicas.checker import LedgerChecker
 from bkctl.runtime.tasks import run_all
 from bkctl.security.credentials import process_access
 from bkctl.server.identity import bookie_address, bookie_id_of
+from bkctl.server.reloader import Reloader
 from bkctl.types import BookieId
 
 _LEDGERS_AT_ONCE = 32
@@ -57,8 +58,11 @@ async def run_autorecovery(
     beside: Callable[[MetadataStore], Coroutine[Any, Any, None]] | None = None,
     *,
     in_flight_bytes: int = MEMORY_BYTES,
+    reloader: Reloader | None = None,
 ) -> None:
     """Run until cancelled. `beside` starts once the cluster is found, and runs for as long.
+
+    The rate and the intervals follow the settings of `reloader`.
 
     Raises BkctlError if the cluster does not exist, if its markers have another layout, or if the placement
     settings cannot be honoured.
@@ -107,10 +111,31 @@ async def run_autorecovery(
         )
         auditor.statistics = metrics.auditor
         worker.statistics = fragment_replicator.statistics = metrics.worker
+        if reloader is not None:
+            reconfigure = partial(_reconfigure, throttle, auditor, checks)
+            reconfigure(reloader.settings)
+            reloader.observers.append(reconfigure)
+            opened.callback(reloader.observers.remove, reconfigure)
         guarded = store.migration.run_unless_migrating
         work = [] if beside is None else [beside(store)]
         work += map(guarded, [auditor.run, GapCheck(gap_parts).run, worker.run])
         await run_all([*work, guarded(partial(keep_maintenance, store))])
+
+
+def _reconfigure(
+    throttle: ReplicationThrottle, auditor: Auditor, checks: CheckSchedule, settings: BookieSettings
+) -> None:
+    throttle.set_rate(settings.replication_bytes_per_s)
+    auditor.set_period(settings.audit_interval_s)
+    checks.intervals_s = _check_intervals_s(settings)
+
+
+def _check_intervals_s(settings: BookieSettings) -> dict[Check, float]:
+    return {
+        Check.ALL_LEDGERS: settings.check_interval_s,
+        Check.REPLICAS: settings.replicas_check_interval_s,
+        Check.PLACEMENT: settings.placement_check_interval_s,
+    }
 
 
 def _checks(
@@ -124,11 +149,7 @@ def _checks(
     placement_check = PlacementCheck(client, bookie_check, placement, marks=settings.repair_placement)
     return CheckSchedule(
         client.metadata.underreplication,
-        {
-            Check.ALL_LEDGERS: settings.check_interval_s,
-            Check.REPLICAS: settings.replicas_check_interval_s,
-            Check.PLACEMENT: settings.placement_check_interval_s,
-        },
+        _check_intervals_s(settings),
         {
             (Check.ALL_LEDGERS, Check.REPLICAS): copy_check.run,
             (Check.PLACEMENT,): placement_check.run,
@@ -137,13 +158,15 @@ def _checks(
 
 
 async def run_embedded_autorecovery(
-    settings: BookieSettings, name: BookieId, metrics: AutorecoveryMetrics, memory_bytes: int
+    reloader: Reloader, name: BookieId, metrics: AutorecoveryMetrics, memory_bytes: int
 ) -> None:
     """Run autorecovery inside a bookie. A failure is logged and retried, and the bookie continues."""
     while True:
         try:
             # An entry is in memory twice: as it was read, and as it is sent.
-            await run_autorecovery(settings, name, metrics, in_flight_bytes=memory_bytes // 2)
+            await run_autorecovery(
+                reloader.settings, name, metrics, in_flight_bytes=memory_bytes // 2, reloader=reloader
+            )
         except BkctlError as error:
             log.error("autorecovery stopped and restarts in %.0f s: %s", _RETRY_S, error)
         await asyncio.sleep(_RETRY_S)

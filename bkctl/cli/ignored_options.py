@@ -29,7 +29,7 @@ class Rule(NamedTuple):
 _READERS = ("ledger read", "ledger tail", "log read", "log tail")
 _BOOKIE_CALLS = (
     "bookie flush", "bookie log-level", "bookie ping", "bookie readonly", "gc pause", "gc release",
-    "gc resume", "gc run", "scrub pause", "scrub resume", "scrub start",
+    "gc resume", "gc run", "scrub pause", "scrub resume", "scrub start", "bookie config reload",
 )  # fmt: skip
 _GENERATORS = tuple(
     f"generate {name}" for name in ("alerts", "compose", "grafana", "image", "k8s", "systemd")

@@ -19,7 +19,7 @@ from bkctl.config import fields as config_fields
 from bkctl.config import file as config_file
 from bkctl.config import migration, system_properties, upstream_keys
 from bkctl.config.daily_window import DailyWindow
-from bkctl.config.fields import Auto, is_auto, nominal
+from bkctl.config.fields import AUTO, Auto, is_auto, nominal
 from bkctl.config.fields import setting as _setting
 from bkctl.config.file import ALIASES, ConfigValues
 from bkctl.config.likely_mistakes import store_warnings, value_warnings
@@ -30,11 +30,32 @@ from bkctl.formats.service_uri import DEFAULT_ROOT, from_zk_servers, is_oxia
 from bkctl.types import Address
 
 MIB = 1 << 20
+LOG_LEVELS = ("debug", "info", "warning", "error")
 
 # Write caches of 32 MiB give no higher throughput, and cost each bookie 46 MiB more.
 _ARENA_MIB = 12  # half of the default write cache: one half fills while the other is flushed
 
 _OXIA_SESSION_MS = 30_000  # Oxia takes 13 s to replace a frozen leader
+
+
+@dataclass(frozen=True, slots=True)
+class SettingsSource:
+    """What settings were loaded from, so that a reload can repeat that.
+
+    Attributes:
+        file: The absolute path of the configuration file.
+        directory: The working directory, if origins are relative to it.
+        overrides, origins: As for `load_bookie_settings`.
+        overridden: The file's text for each key that the command line or the environment overrides.
+        values: The parsed values by field name, without the defaults.
+    """
+
+    file: Path | None = None
+    directory: str = ""
+    overrides: Mapping[str, str] = field(default_factory=dict)
+    origins: Mapping[str, str] = field(default_factory=dict)
+    overridden: Mapping[str, str] = field(default_factory=dict)
+    values: Mapping[str, object] = field(default_factory=dict)
 
 
 @dataclass(frozen=True, slots=True)
@@ -118,7 +139,7 @@ class BookieSettings(SecuritySettings):
     """A client that reads none of its responses for this many ms is disconnected. -1: only the kernel
     disconnects it, after an hour.
     """
-    read_share_min: float = _setting("bkctl.readShareMin", 0.1, low=0.01, high=1)
+    read_share_min: float = _setting("bkctl.readShareMin", 0.1, low=0.01, high=1, reloadable=True)
     """While adds arrive and the bookie is short of CPU, clients that only read old entries are throttled to
     about this share of the time. 1 disables throttling. Linux only.
     """
@@ -152,6 +173,8 @@ class BookieSettings(SecuritySettings):
     """The port of the metrics endpoint. 0 picks a free port."""
     prometheus_window_s: int = _setting("prometheusStatsLatencyRolloverSeconds", 60, low=1)
     """The window in seconds that latency percentiles cover."""
+    log_level: str = _setting("bkctl.logLevel", "info", choices=LOG_LEVELS, reloadable=True)
+    """The lowest level to log: `debug`, `info`, `warning` or `error`. `BKCTL_LOG_LEVEL` overrides it."""
 
     journal_size_mib_max: int = _setting("journalMaxSizeMB", 2048, low=1)
     """The size in MiB at which a journal file is rolled. It is rolled earlier on a small or filling disk."""
@@ -197,7 +220,7 @@ class BookieSettings(SecuritySettings):
     """Has no effect: an add waits until the write cache has capacity."""
     entry_log_bytes_max: int = _setting("logSizeLimit", 1 << 30, low=4096, high=1 << 30)
     """The size in bytes at which an entry log is rolled; at most 1/64 of its disk."""
-    flush_interval_ms: int = _setting("flushInterval", 10_000, low=1)
+    flush_interval_ms: int = _setting("flushInterval", 10_000, low=1, reloadable=True)
     """The maximum interval in ms between flushes of the write cache."""
 
     journal_write_data: bool = _setting("journalWriteData", True)
@@ -223,7 +246,9 @@ class BookieSettings(SecuritySettings):
     """The seconds after which a journal that syncs none of its waiting records is stuck. The bookie is then
     read-only until the journal has caught up.
     """
-    integrity_bytes_per_s: int = _setting("bkctl.integrityBytesPerSecond", 50 * MIB, low=1024)
+    integrity_bytes_per_s: int = _setting(
+        "bkctl.integrityBytesPerSecond", 50 * MIB, low=1024, reloadable=True
+    )
     """The bytes per second at which a bookie restores lost entries, and verifies other replicas before it
     deletes its own.
     """
@@ -232,30 +257,30 @@ class BookieSettings(SecuritySettings):
     """Verify the stored entries in the background, and repair corrupt ones from other bookies. `false` also
     leaves the corruption that reads and compactions meet unrepaired.
     """
-    scrub_period_s: int = _setting("bkctl.scrubPeriodSeconds", 604_800, low=0)
+    scrub_period_s: int = _setting("bkctl.scrubPeriodSeconds", 604_800, low=0, reloadable=True)
     """The interval in seconds between scrub passes. Each is spread over this time, but reads at least 1 MiB
     per second. 0: only `bkctl scrub start` starts a pass.
     """
-    scrub_hours: tuple[str, ...] = _setting("bkctl.scrubHours", ())
+    scrub_hours: tuple[str, ...] = _setting("bkctl.scrubHours", (), reloadable=True)
     """The local hours in which periodic scrub passes read, such as `22:00-06:00`. Empty: at any time."""
 
     read_only_mode_enabled: bool = _setting("readOnlyModeEnabled", True)
     """`false` stops the bookie instead of making it read-only."""
-    read_only_on_any_disk_full: bool = _setting("readOnlyModeOnAnyDiskFullEnabled", True)
+    read_only_on_any_disk_full: bool = _setting("readOnlyModeOnAnyDiskFullEnabled", True, reloadable=True)
     """With `false`, one full ledger directory among several rejects only the adds to its own ledgers."""
     force_read_only: bool = _setting("forceReadOnlyBookie", False)
     """Keep the bookie read-only, regardless of the state of its disks."""
-    disk_usage_max: float = _setting("diskUsageThreshold", 0.95, low=0.01, high=0.9999)
+    disk_usage_max: float = _setting("diskUsageThreshold", 0.95, low=0.01, high=0.9999, reloadable=True)
     """A directory whose disk usage exceeds this fraction accepts no adds."""
-    disk_usage_warn: float = _setting("diskUsageWarnThreshold", 0.90, low=0.01, high=0.9999)
+    disk_usage_warn: float = _setting("diskUsageWarnThreshold", 0.90, low=0.01, high=0.9999, reloadable=True)
     """The disk usage above which a directory is almost full."""
-    disk_usage_low: float = _setting("diskUsageLwmThreshold", -1.0, high=0.9999)
+    disk_usage_low: float = _setting("diskUsageLwmThreshold", -1.0, high=0.9999, reloadable=True)
     """After all directories were full, their combined usage must drop below this fraction before adds are
     accepted again. -1: `diskUsageThreshold`.
     """
-    disk_check_interval_ms: int = _setting("diskCheckInterval", 10_000, low=10)
+    disk_check_interval_ms: int = _setting("diskCheckInterval", 10_000, low=10, reloadable=True)
     """The interval in ms between disk checks. It shortens as free space shrinks."""
-    entry_log_usable_bytes_min: int = _setting("minUsableSizeForEntryLogCreation", -1)
+    entry_log_usable_bytes_min: int = _setting("minUsableSizeForEntryLogCreation", -1, reloadable=True)
     """A full ledger directory is compacted only while it has more free bytes than this. -1: whenever the live
     entries fit. It never makes the bookie read-only.
     """
@@ -268,77 +293,93 @@ class BookieSettings(SecuritySettings):
     """Leave other programs' files out of the disk usage: a disk's size is then the bookie's own files plus
     the free space. The standalone bookie and those of a local cluster set it.
     """
-    client_reserve_ratio: float = _setting("bkctl.clientReserveRatio", 0.05, low=0, high=0.5)
+    client_reserve_ratio: float = _setting("bkctl.clientReserveRatio", 0.05, low=0, high=0.5, reloadable=True)
     """The share of each disk that re-replication, decommissioning and rebalancing leave for clients.
 
     By default, copies stop at a usage of 90 %, and clients at 95 %. With 0, copies may make the bookie
     read-only.
     """
-    entry_log_room_bytes: int = _setting("bkctl.ledgerReserveBytes", -1)
+    entry_log_room_bytes: int = _setting("bkctl.ledgerReserveBytes", -1, reloadable=True)
     """A ledger directory with fewer free bytes is full. -1: its share of the write cache plus 64 MiB."""
-    index_room_bytes: int = _setting("minUsableSizeForIndexFileCreation", 100 * MIB, low=0)
+    index_room_bytes: int = _setting("minUsableSizeForIndexFileCreation", 100 * MIB, low=0, reloadable=True)
     """The free bytes that a separate index directory keeps in reserve."""
     high_priority_bytes_min: int | Auto[int] = _setting(
-        "minUsableSizeForHighPriorityWrites", Auto(1 << 30), low=0
+        "minUsableSizeForHighPriorityWrites", Auto(1 << 30), low=0, reloadable=True
     )
     """A full directory with more free bytes than this still accepts recovery adds. `auto`: 1 GiB, but at
     most half of the space that `diskUsageThreshold` leaves free. Below it, a recovery add succeeds only if
     the bookie already stores its entry.
     """
 
-    gc_wait_ms: int | Auto[int] = _setting("gcWaitTime", Auto(600_000), low=1)
+    gc_wait_ms: int | Auto[int] = _setting("gcWaitTime", Auto(600_000), low=1, reloadable=True)
     """The interval in ms between garbage collections. `auto`: 10 minutes, and less
     [as a disk fills up](../internals/storage.md#what-is-reclaimed-when). A value below 10 minutes also
     shortens [the time for `undo`](../admin/backup.md#how-long-undo-works).
     """
-    gc_metadata_reads_per_s: int = _setting("gcMetadataOpRateLimit", 1000, low=1)
+    gc_metadata_reads_per_s: int = _setting("gcMetadataOpRateLimit", 1000, low=1, reloadable=True)
     """The maximum number of metadata reads per second by the garbage collector and by the startup scan."""
-    gc_over_replicated_wait_ms: int | Auto[int] = _setting("gcOverreplicatedLedgerWaitTime", Auto(86_400_000))
+    gc_over_replicated_wait_ms: int | Auto[int] = _setting(
+        "gcOverreplicatedLedgerWaitTime", Auto(86_400_000), reloadable=True
+    )
     """The interval in ms between deletions of over-replicated ledgers, whose metadata no longer includes this
     bookie. 0 or less: never. `auto`: one day, and less as a disk fills up.
     """
-    gc_over_replicated_at_once: int = _setting("gcOverreplicatedLedgerMaxConcurrentRequests", 1000, low=1)
+    gc_over_replicated_at_once: int = _setting(
+        "gcOverreplicatedLedgerMaxConcurrentRequests", 1000, low=1, reloadable=True
+    )
     """The maximum number of concurrent metadata reads by the garbage collector."""
     oxia_delete_ledgers: bool = _setting("bkctl.oxiaDeleteLedgers", True)
     """Delete the entries of unused ledgers if the metadata is in Oxia. `false`: never free their space."""
-    gc_forced_when_full: bool | Auto[bool] = _setting("isForceGCAllowWhenNoSpace", Auto(False))
+    gc_forced_when_full: bool | Auto[bool] = _setting(
+        "isForceGCAllowWhenNoSpace", Auto(False), reloadable=True
+    )
     """`false`: major compactions pause above `diskUsageWarnThreshold`, and minor ones
     above `diskUsageThreshold`. `true`: above the former, ignore `gcWaitTime` and the compaction intervals.
     `auto`: compactions continue as long as their output fits, and fixed intervals apply.
     """
-    minor_compaction_ratio: float = _setting("minorCompactionThreshold", 0.2, high=1)
+    minor_compaction_ratio: float = _setting("minorCompactionThreshold", 0.2, high=1, reloadable=True)
     """Minor compactions rewrite entry logs with a smaller fraction of live data. 0 or less disables them."""
-    minor_compaction_interval_s: int | Auto[int] = _setting("minorCompactionInterval", Auto(3600))
+    minor_compaction_interval_s: int | Auto[int] = _setting(
+        "minorCompactionInterval", Auto(3600), reloadable=True
+    )
     """The interval in seconds between minor compactions, at least `gcWaitTime`. 0 or less disables them.
     `auto`: one hour, and at once on a filling disk.
     """
-    minor_compaction_ms_max: int = _setting("minorCompactionMaxTimeMillis", -1)
+    minor_compaction_ms_max: int = _setting("minorCompactionMaxTimeMillis", -1, reloadable=True)
     """The maximum duration of a minor compaction in ms. -1: unlimited."""
-    major_compaction_ratio: float | Auto[float] = _setting("majorCompactionThreshold", Auto(0.8), high=1)
+    major_compaction_ratio: float | Auto[float] = _setting(
+        "majorCompactionThreshold", Auto(0.8), high=1, reloadable=True
+    )
     """The threshold for major compactions, which must be above `minorCompactionThreshold`. `auto`: 0.8,
     which rises to 0.95 as a disk fills up.
     """
-    major_compaction_interval_s: int | Auto[int] = _setting("majorCompactionInterval", Auto(86_400))
+    major_compaction_interval_s: int | Auto[int] = _setting(
+        "majorCompactionInterval", Auto(86_400), reloadable=True
+    )
     """The interval in seconds between major compactions, which must be above `minorCompactionInterval`.
     `auto`: one day, and at once on a filling disk, unless the next key limits their duration.
     """
-    major_compaction_ms_max: int = _setting("majorCompactionMaxTimeMillis", -1)
+    major_compaction_ms_max: int = _setting("majorCompactionMaxTimeMillis", -1, reloadable=True)
     """The maximum duration of a major compaction in ms. -1: unlimited."""
-    compaction_forced_allowed: bool = _setting("forceAllowCompaction", False)
+    compaction_forced_allowed: bool = _setting("forceAllowCompaction", False, reloadable=True)
     """Allow `bkctl gc run` to compact even if periodic compactions are disabled."""
-    compaction_of_small_logs: bool = _setting("useTargetEntryLogSizeForGc", False)
+    compaction_of_small_logs: bool = _setting("useTargetEntryLogSizeForGc", False, reloadable=True)
     """Also merge small entry logs, by computing their usage as a fraction of `logSizeLimit`."""
-    compaction_rate: int | Auto[int] = _setting("compactionRate", Auto(1000), low=1)
+    compaction_rate: int | Auto[int] = _setting("compactionRate", Auto(1000), low=1, reloadable=True)
     """The number of entries per second that a compaction copies. `auto`: no limit.
     In any case, a compaction yields to clients, but less so as its disk fills.
     """
-    compaction_entries_per_s: int = _setting("compactionRateByEntries", 0, low=0)
-    """Overrides `compactionRate`, unless it is 0."""
-    compaction_bytes_per_s: int = _setting("compactionRateByBytes", 1_000_000, low=1)
+    compaction_entries_per_s: int = _setting(
+        "compactionRateByEntries", 0, low=0, words={AUTO: "0"}, reloadable=True
+    )
+    """Overrides `compactionRate`, unless it is 0 or `auto`."""
+    compaction_bytes_per_s: int = _setting("compactionRateByBytes", 1_000_000, low=1, reloadable=True)
     """The bytes per second that a compaction copies, with `isThrottleByBytes`."""
-    compaction_by_bytes: bool = _setting("isThrottleByBytes", False)
+    compaction_by_bytes: bool = _setting("isThrottleByBytes", False, reloadable=True)
     """Throttle compactions by bytes instead of by entries."""
-    index_compaction_interval_s: int | Auto[int] = _setting("entryLocationCompactionInterval", Auto(-1))
+    index_compaction_interval_s: int | Auto[int] = _setting(
+        "entryLocationCompactionInterval", Auto(-1), reloadable=True
+    )
     """The interval in seconds between index compactions, at least `gcWaitTime`. 0 or less:
     RocksDB decides. `auto`: an index is compacted soon after ledgers are deleted.
     """
@@ -349,27 +390,29 @@ class BookieSettings(SecuritySettings):
     """How many seconds one bookie may be unavailable before its ledgers are re-replicated. Only a cluster's
     first auditor reads this key; afterwards the value is in the metadata store.
     """
-    audit_interval_s: int = _setting("auditorPeriodicBookieCheckInterval", 86_400)
+    audit_interval_s: int = _setting("auditorPeriodicBookieCheckInterval", 86_400, reloadable=True)
     """The interval in seconds of the auditor's periodic bookie check over all ledgers. 0 or less:
     only once.
     """
-    check_interval_s: int = _setting("auditorPeriodicCheckInterval", 604_800)
+    check_interval_s: int = _setting("auditorPeriodicCheckInterval", 604_800, reloadable=True)
     """The interval in seconds at which the auditor checks that bookies have their entries of all ledgers. 0
     or less: never.
     """
-    replicas_check_interval_s: int = _setting("auditorReplicasCheckInterval", 0)
+    replicas_check_interval_s: int = _setting("auditorReplicasCheckInterval", 0, reloadable=True)
     """An alternative key for the interval of the same check, in seconds. The shorter interval applies."""
     check_percent: int = _setting("auditorLedgerVerificationPercentage", 0, low=0, high=100)
     """The percentage of entries that this check also reads, to detect corruption. Some entries on Apache
     BookKeeper's bookies are always read, because most of those bookies cannot list their entries.
     """
-    placement_check_interval_s: int = _setting("auditorPeriodicPlacementPolicyCheckInterval", 0)
+    placement_check_interval_s: int = _setting(
+        "auditorPeriodicPlacementPolicyCheckInterval", 0, reloadable=True
+    )
     """The interval in seconds at which the auditor checks closed ledgers against the placement policy. 0 or
     less: never.
     """
     repair_placement: bool = _setting("repairedPlacementPolicyNotAdheringBookieEnabled", False)
     """Also move the replicas that violate the placement policy, if it finds a better bookie."""
-    replication_bytes_per_s: int = _setting("replicationRateByBytes", -1)
+    replication_bytes_per_s: int = _setting("replicationRateByBytes", -1, reloadable=True)
     """The bytes per second that a replication worker copies. 0 or less: adapt the rate so that clients are
     not slowed down.
     """
@@ -381,16 +424,17 @@ class BookieSettings(SecuritySettings):
     warnings: tuple[str, ...] = ()  # one line for each key that has no effect
     startup_errors: tuple[str, ...] = ()  # one line for each reason why a bookie must not start
     origins: Mapping[str, str] = field(default_factory=dict)  # key -> where it was set; omits defaults
+    source: SettingsSource = field(default_factory=SettingsSource, compare=False, repr=False)
 
 
-_SETTINGS = {each.metadata["key"]: each for each in fields(BookieSettings) if each.metadata}
-SECRETS = frozenset(key for key, each in _SETTINGS.items() if each.metadata["secret"])
+SETTINGS = {each.metadata["key"]: each for each in fields(BookieSettings) if each.metadata}
+SECRETS = frozenset(key for key, each in SETTINGS.items() if each.metadata["secret"])
 """The keys whose values must never be displayed."""
 
 
 def settings_as_text(settings: BookieSettings) -> dict[str, str]:
     """Return every setting by its key, formatted as in bk_server.conf, with secrets hidden."""
-    return {key: config_fields.value_as_text(settings, each) for key, each in _SETTINGS.items()}
+    return {key: config_fields.value_as_text(settings, each) for key, each in SETTINGS.items()}
 
 
 def directories_by_key(settings: BookieSettings) -> dict[str, tuple[str, ...]]:
@@ -424,6 +468,7 @@ def load_bookie_settings(
     """
     found = ConfigValues() if conf_file is None else config_file.read(conf_file)
     kept = migration.preserve_legacy_values(found)
+    in_file = found.assignments.copy()
     system_properties.apply(found)
     for key in overrides:
         found.kept.pop(ALIASES.get(key, key), None)
@@ -432,13 +477,20 @@ def load_bookie_settings(
     said = origins or {}
     here = config_fields.COMMAND_LINE
     found.assignments.update({key: [(value, said.get(key, here))] for key, value in overrides.items()})
-    settings = _settings(found)
+    source = SettingsSource(
+        None if conf_file is None else conf_file.absolute(),
+        "" if conf_file is None or conf_file.is_absolute() else os.getcwd(),
+        dict(overrides),
+        said,
+        {key: its[0][0] for key, its in in_file.items() if found.assignments.get(key) is not its},
+    )
+    settings = _settings(found, source)
     return replace(settings, warnings=(*settings.warnings, *kept)) if found.kept else settings
 
 
-def _settings(found: ConfigValues) -> BookieSettings:
+def _settings(found: ConfigValues, source: SettingsSource) -> BookieSettings:
     provider_errors = remove_unsupported_provider(found)
-    values, origins = config_fields.read(found, _SETTINGS.values())
+    values, origins = config_fields.read(found, SETTINGS.values())
     if not values.get("metadata_uri") and (servers := found.text("zkServers", whole=True))[0]:
         values["metadata_uri"] = from_zk_servers(
             servers[0], found.text("zkLedgersRootPath")[0] or DEFAULT_ROOT
@@ -455,12 +507,14 @@ def _settings(found: ConfigValues) -> BookieSettings:
         startup_errors.append(
             f"{where}: permittedStartupUsers does not include the user {user}: {', '.join(permitted)}"
         )
-    settings = BookieSettings(**values, startup_errors=tuple(startup_errors), origins=origins)
+    settings = BookieSettings(
+        **values, startup_errors=tuple(startup_errors), origins=origins, source=replace(source, values=values)
+    )
     if said := open_services_warning(settings):
         warnings.append(said)
     warnings += [*value_warnings(settings, origins), *store_warnings(settings, settings.metadata_uri)]
     settings = replace(settings, warnings=tuple(warnings))
-    _check_relations(settings)
+    check_relations(settings)
     if is_auto(settings.write_cache_mib):
         settings = replace(settings, write_cache_mib=Auto(_write_cache_mib(settings)))
     return settings
@@ -470,7 +524,7 @@ def _check_other_keys(found: ConfigValues) -> tuple[list[str], list[str]]:
     """Return warnings for keys that have no effect, and errors for unsupported protections."""
     warnings, startup_errors = [], []
     for key, said in found.assignments.items():
-        if key in _SETTINGS or key in ALIASES:
+        if key in SETTINGS or key in ALIASES:
             continue
         text, where = said[0]
         if key in upstream_keys.REJECTED and upstream_keys.enables_feature(key, text):
@@ -484,7 +538,7 @@ def _check_other_keys(found: ConfigValues) -> tuple[list[str], list[str]]:
                 f"{where}: ledgerStorageClass {text}: bkctl always uses the format of DbLedgerStorage"
             )
         elif not upstream_keys.is_known(key) and not found.refers_to(key):
-            near = difflib.get_close_matches(key, upstream_keys.KNOWN | _SETTINGS.keys(), n=1)
+            near = difflib.get_close_matches(key, upstream_keys.KNOWN | SETTINGS.keys(), n=1)
             meant = f"; did you mean {near[0]}?" if near else ""
             warnings.append(f"{where}: unknown key {key} is ignored{meant}")
     return warnings, startup_errors
@@ -529,7 +583,8 @@ def _write_cache_mib(settings: BookieSettings) -> int:
     return 2 * arena_mib * len(settings.ledger_directories)
 
 
-def _check_relations(settings: BookieSettings) -> None:
+def check_relations(settings: BookieSettings) -> None:
+    """Raise BadInputError if settings contradict each other."""
     if not settings.journal_directories or not settings.ledger_directories:
         raise BadInputError("journalDirectories and ledgerDirectories each need at least one directory")
     if settings.index_directories and len(settings.index_directories) != len(settings.ledger_directories):

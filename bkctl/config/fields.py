@@ -35,6 +35,11 @@ def is_auto(value: object) -> bool:
     return isinstance(value, Auto)
 
 
+def accepts_auto(each: Field[Any]) -> bool:
+    """Return whether `auto` stands for this field's default."""
+    return is_auto(each.default) or AUTO in each.metadata["words"]
+
+
 def nominal(value: _Value | Auto[_Value]) -> _Value:
     """Return a fixed value, or the one from which an automatic setting starts."""
     return value.nominal if isinstance(value, Auto) else value
@@ -50,12 +55,14 @@ def setting(
     secret: bool = False,
     secret_source: bool = False,
     reloadable: bool = False,
+    choices: tuple[str, ...] = (),
 ) -> Any:
     """Declare a field that is read from `key`. `low` and `high` are inclusive bounds for a number.
 
     `words` maps alternative spellings to values. A `secret` value is never displayed. A `secret_source` names
     the location of a secret; it is omitted from `repr`, because users may enter the secret itself by mistake.
     A running bookie can apply a `reloadable` key. A key whose default is an `Auto` also accepts `auto`.
+    `choices` are the only valid values, in lower case.
     """
     metadata = {
         "key": key,
@@ -64,6 +71,7 @@ def setting(
         "words": words or {},
         "secret": secret,
         "reloadable": reloadable,
+        "choices": choices,
     }
     return field(default=default, metadata=metadata, repr=not (secret or secret_source))
 
@@ -151,8 +159,12 @@ def _type_of(each: Field[Any]) -> Any:
 
 def _parse(each: Field[Any], text: str, where: str) -> Any:
     key, low, high = each.metadata["key"], each.metadata["low"], each.metadata["high"]
-    if is_auto(each.default) and text.lower() == AUTO:
+    if accepts_auto(each) and text.lower() == AUTO:
         return each.default
+    if choices := each.metadata["choices"]:
+        if text and text.lower() not in choices:
+            raise BadInputError(f"{where}: {key} needs one of {', '.join(choices)}, got {text[:80]!r}")
+        return text.lower() or each.default
     try:
         value = _PARSERS[_type_of(each)](each.metadata["words"].get(text, text))
     except ValueError:

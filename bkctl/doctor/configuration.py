@@ -44,7 +44,7 @@ def check_collection_pace(settings: BookieSettings) -> list[Check]:
     """Name the keys that fix the pace of garbage collection. They are common, so this is no warning."""
     if not (keys := fixed_keys(settings)):
         return []
-    detail = "limits garbage collection even on a filling disk; remove these keys unless that is intended"
+    detail = "limits garbage collection even on a filling disk; unless intended, remove these keys and reload"
     return [Check(CheckArea.CONF, "pace", CheckState.INFO, ", ".join(keys), detail)]
 
 

@@ -87,6 +87,12 @@ def with_value(text: str, key: str, value: str) -> str:
     return "".join(lines)
 
 
+def without_key(text: str, key: str) -> str:
+    """Return `text` with the lines that set `key` turned into comments."""
+    numbers = {n for each, last in _parsed(text) if each.key == key for n in range(each.line, last + 1)}
+    return "".join(f"# {line}" if n in numbers else line for n, line in enumerate(_WITH_END.findall(text), 1))
+
+
 def _is_blank_or_comment(line: str) -> bool:
     return not line or line[0] in "#!"
 

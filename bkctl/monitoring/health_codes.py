@@ -374,7 +374,7 @@ _ALL = (
         "A disk of the bookie is filling up, and its garbage is not freed, or too slowly. Either a setting "
         "prevents that, or the free space is too small for a compaction, or other bookies do not confirm the "
         "replicas that have moved to them. The problem's text has the remedy. For a setting, it names "
-        "sufficient values, which `bkctl bookie config set` writes on the bookie's machine.",
+        "the commands that change the file and reload it, without a restart.",
         "bkctl gc status {subject}",
     ),
     Explanation(

@@ -28,6 +28,7 @@ if TYPE_CHECKING:
     from bkctl.operations.bookies.probe import ProbeResult, ProbeState
     from bkctl.operations.bookies.rebalance import RebalancePlan
     from bkctl.operations.bookies.recover import AffectedLedgers, FragmentMove, MoveResult, RecoveryPlan
+    from bkctl.operations.bookies.reload import ConfigReload, SettingChange
     from bkctl.operations.bookies.rename import RenamePlan, RenameResult, ReplacementPlan, ReplacementResult
     from bkctl.operations.bookies.replicate import ReplicationOutcome, ReplicationPlan, ReplicationResult
     from bkctl.operations.bookies.rolling_restart import (
@@ -78,6 +79,7 @@ __all__ = [
     "ClusterHealth",
     "ClusterRemovalPlan",
     "ClusterRemovalResult",
+    "ConfigReload",
     "DecommissionPlan",
     "DecommissionResult",
     "DiskUse",
@@ -149,6 +151,7 @@ __all__ = [
     "ScrubStatus",
     "SelfTestCase",
     "SelfTestResult",
+    "SettingChange",
     "Severity",
     "StopCheck",
     "StopReason",
@@ -163,7 +166,8 @@ __all__ = [
 _MODULES = (
     "progress", "admin", "blocking", "bookies.accept_loss", "bookies.control", "bookies.decommission",
     "bookies.directories", "bookies.evacuation", "bookies.lost_ends", "bookies.maintenance", "bookies.ping",
-    "bookies.probe", "bookies.rebalance", "bookies.recover", "bookies.rename", "bookies.replicate",
+    "bookies.probe", "bookies.rebalance", "bookies.recover", "bookies.reload", "bookies.rename",
+    "bookies.replicate",
     "bookies.rolling_restart", "bookies.scrub", "bookies.self_test", "bookies.stop_check", "bookies.verify",
     "metadata.backup_file", "metadata.changes", "metadata.verify", "metadata.diff", "metadata.format",
     "metadata.ledger_file", "metadata.migration", "metadata.nodes", "metadata.restore_plans",

@@ -77,6 +77,8 @@ class BlockingBookKeeperAdmin(Wrapper[BookKeeperAdmin], Closeable):
     wait_for_scrub = waiting(BookKeeperAdmin.wait_for_scrub)
     pause_scrub = waiting(BookKeeperAdmin.pause_scrub)
     resume_scrub = waiting(BookKeeperAdmin.resume_scrub)
+    plan_config_reload = waiting(BookKeeperAdmin.plan_config_reload)
+    reload_config = waiting(BookKeeperAdmin.reload_config)
     set_log_level = waiting(BookKeeperAdmin.set_log_level)
 
     start_maintenance = waiting(BookKeeperAdmin.start_maintenance)

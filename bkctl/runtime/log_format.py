@@ -79,6 +79,11 @@ def configured_level(default: int) -> int:
     return LEVELS.get(_value_of(LEVEL_VARIABLE), default)
 
 
+def configured_level_name() -> str:
+    """Return the level that BKCTL_LOG_LEVEL names, or ""."""
+    return name if (name := _value_of(LEVEL_VARIABLE)) in LEVELS else ""
+
+
 def message_line(stream: TextIO, level: int, text: str) -> str:
     """Format a message that bypasses the loggers like a record of `stream`. In a text log it is unchanged."""
     if formatter := _structured_formatter(stream):

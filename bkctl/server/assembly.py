@@ -171,9 +171,7 @@ def new_collector(
     peers: ListingPeers | None,
 ) -> GarbageCollector:
     settings = context.settings
-    rate = GcRateLimits(
-        settings.gc_metadata_reads_per_s, settings.gc_over_replicated_at_once, settings.integrity_bytes_per_s
-    )
+    rate = GcRateLimits.of(settings)
     return GarbageCollector(
         settings,
         bookie,
@@ -185,6 +183,7 @@ def new_collector(
         labels=labels,
         spawn=context.tasks.spawn,
         sort_bytes_max=_background_bytes(context) // 2,
+        bookie_id=context.bookie_id,
     )
 
 
@@ -193,12 +192,12 @@ def new_index_compaction(
 ) -> IndexCompaction:
     indexes = settings.index_directories or settings.ledger_directories
     paths = [Path(index, "current", LOCATIONS_NAME) for index in indexes]
-    interval_s = (
-        None
-        if is_auto(settings.index_compaction_interval_s)
-        else nominal(settings.index_compaction_interval_s)
-    )
-    return IndexCompaction(storage, paths, interval_s, disk_reports)
+    return IndexCompaction(storage, paths, index_interval_s(settings), disk_reports)
+
+
+def index_interval_s(settings: BookieSettings) -> int | None:
+    interval_s = settings.index_compaction_interval_s
+    return None if is_auto(interval_s) else nominal(interval_s)
 
 
 def new_integrity_check(

@@ -53,6 +53,12 @@ class CheckpointSchedule:
         self._identifier = identifier
         self._mode = mode
 
+    def reconfigure(self, settings: BookieSettings) -> None:
+        """Adopt a reloaded interval, which begins with a checkpoint."""
+        if (interval_s := settings.flush_interval_ms / 1000) != self._interval_s:
+            self._interval_s = interval_s
+            self._wanted.set()
+
     async def take_first(self) -> None:
         """Advance the marks past the replayed records, so that repeated kills replay each record only once.
 

@@ -20,6 +20,7 @@ from bkctl.server.gc.collector import GarbageCollector
 from bkctl.server.gc.index_compaction import IndexCompaction
 from bkctl.server.integrity.check import IntegrityCheck
 from bkctl.server.mode import BookieMode
+from bkctl.server.reloader import Reloader
 from bkctl.server.requests.listener import Listener
 from bkctl.server.requests.reads import ReadProcessor
 from bkctl.server.rollback.deletions import Deletions
@@ -79,7 +80,7 @@ class BookieView:
         server: None until the journals are replayed. Use `running` for anything but reading its state.
     """
 
-    settings: BookieSettings
+    reloader: Reloader
     budget: MemoryBudget
     store: MetadataStore
     bookie_id: BookieId
@@ -95,6 +96,11 @@ class BookieView:
     server: RunningBookie | None = None
     serving: bool = False
     stopping: bool = False
+
+    @property
+    def settings(self) -> BookieSettings:
+        """The current settings, including those that were reloaded."""
+        return self.reloader.settings
 
     @property
     def running(self) -> RunningBookie | None:

@@ -6,6 +6,7 @@ from contextlib import suppress
 from functools import partial
 
 from bkctl.config.bookie import BookieSettings
+from bkctl.errors import RefusedError
 from bkctl.formats.disk_parts import Capacity
 from bkctl.formats.small_files import LogMark
 from bkctl.runtime import running_time
@@ -14,7 +15,7 @@ from bkctl.server.bookie import Bookie
 from bkctl.server.capacity import DirectoryLoad, capacity_of, index_share_of
 from bkctl.server.directories.directory_set import DirectorySet
 from bkctl.server.directories.isolation import FailureIsolation
-from bkctl.server.disk_monitor import DirectoryReport, DirectoryState
+from bkctl.server.disk_monitor import DirectoryReport, DirectoryState, newly_full
 from bkctl.server.gc.add_throttle import AddThrottle
 from bkctl.server.gc.collector import GarbageCollector
 from bkctl.server.gc.journals import JournalSpace, trim_backups
@@ -68,6 +69,25 @@ class DiskChecks:
         self._dirty_marked = False
         self._adds = bookie.statistics.adds
         self._seen_bytes = self._flushed_bytes()  # when the check that made the current reports began
+
+    def check_settings(self, settings: BookieSettings) -> list[str]:
+        """Warn about directories that new settings make full. Raises RefusedError if that is fatal."""
+        warnings = [
+            f"with these thresholds, {each.path} is full ({each.usage:.1%} used), and rejects adds"
+            for each in newly_full(settings, self._policy.reports)
+        ]
+        if settings.read_only_on_any_disk_full and not self._settings.read_only_on_any_disk_full:
+            warnings += [each.reason for each in self._policy.reports if each.state is DirectoryState.FULL]
+        if warnings and not settings.read_only_mode_enabled:
+            raise RefusedError(f"{warnings[0]}, which can stop a bookie with readOnlyModeEnabled=false")
+        return warnings
+
+    def reconfigure(self, settings: BookieSettings) -> None:
+        """Adopt reloaded settings, after the collector has, and check the disks with them."""
+        self._settings, self._journal_space.policy = settings, self._collector.policy
+        self._policy.reconfigure(settings)
+        self._directories.disks.monitor.reconfigure(settings)
+        self.request()
 
     def capacity(self) -> Capacity:
         """Return what the bookie still accepts, by the last check and the adds that it has not seen."""

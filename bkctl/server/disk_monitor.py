@@ -34,6 +34,7 @@ import os
 from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
+from operator import attrgetter
 from pathlib import Path
 from typing import TypeVar
 
@@ -49,6 +50,7 @@ from bkctl.storage.mounts import FileSystem, Pool, Space, file_system_of, pools_
 
 _INDEX_RESERVE_BYTES = 64 * MIB  # for flushing memtables and compacting their files
 
+_limits_of = attrgetter("disk_usage_max", "disk_usage_low", "entry_log_room_bytes", "index_room_bytes")
 _Result = TypeVar("_Result")
 
 
@@ -132,7 +134,7 @@ class DiskMonitor:
         """
         self._threads = threads
         self._offline = frozenset(offline)
-        self._settings = settings
+        self._settings = self._reloaded = settings
         self._fs = fs
         self._directories = _directories(settings)
         self._at_start: dict[str, tuple[int, int] | None] = {path: None for path, _ in self._directories}
@@ -141,8 +143,6 @@ class DiskMonitor:
         for path in self._at_start:
             if path not in offline:
                 self._identify(path)
-        low = settings.disk_usage_low
-        self._low = settings.disk_usage_max if low < 0 else low
         self._full: set[tuple[str, DirectoryRole]] = set()
         self._spaces: dict[str, Space] = {}
         self._own_files: dict[str, FileSizes] = {path: {} for path, _ in self._directories}
@@ -150,6 +150,20 @@ class DiskMonitor:
             if path not in offline:
                 with suppress(OSError):
                     self._measure_space(path)
+
+    def reconfigure(self, settings: BookieSettings) -> None:
+        """Use reloaded settings from the next check on. Any thread may call this."""
+        self._reloaded = settings
+
+    def _adopt(self, settings: BookieSettings) -> None:
+        if _limits_of(settings) != _limits_of(self._settings):
+            self._full = set()  # as at a start, only the new limits count
+        self._settings = settings
+
+    @property
+    def _low(self) -> float:
+        low = self._settings.disk_usage_low
+        return self._settings.disk_usage_max if low < 0 else low
 
     def ledger_space(self) -> DiskSpace:
         """Return the space of the ledger directories in service, as last measured. This does not block."""
@@ -161,6 +175,7 @@ class DiskMonitor:
 
     def check(self) -> list[DirectoryReport]:
         """Check the journal, ledger and separate index directories, in that order. Blocks on the disks."""
+        self._adopt(self._reloaded)
         measured = [self._measure(path, role) for path, role in self._directories]
         pools = pools_of(self._spaces.copy())
         measured = [self._with_pool(report, pools) for report in measured]
@@ -341,6 +356,17 @@ def reserve_bytes(settings: BookieSettings, role: DirectoryRole) -> int:
     if settings.frame_bytes_max > share // 2:  # each half may grow by one entry
         share += 2 * min(settings.frame_bytes_max, RECORD_BYTES_MAX)
     return share + _INDEX_RESERVE_BYTES
+
+
+def newly_full(settings: BookieSettings, reports: Collection[DirectoryReport]) -> list[DirectoryReport]:
+    """Return the directories that accept adds, but would be full with these settings."""
+
+    def is_full(report: DirectoryReport) -> bool:
+        reserve = sum(reserve_bytes(settings, each.role) for each in reports if each.device == report.device)
+        is_above = report.role is not DirectoryRole.JOURNAL and report.usage > settings.disk_usage_max
+        return is_above or report.usable_bytes < reserve
+
+    return [report for report in reports if report.accepts_adds and is_full(report)]
 
 
 def _recovery_floor_bytes(settings: BookieSettings, report: DirectoryReport) -> float:

@@ -70,6 +70,7 @@ from bkctl.server.phases import (
     replay_journals,
 )
 from bkctl.server.read_only import ReadOnlyPolicy, journal_key
+from bkctl.server.reloader import Reloader
 from bkctl.server.replay import ReplayCallback, ReplayLog
 from bkctl.server.requests.auth_setup import Credentials
 from bkctl.server.rollback.retained import RetainedLedgers
@@ -134,7 +135,7 @@ async def start_bookie(
         checked = await check_disks(context)
         policy = ReadOnlyPolicy(settings)
         view = BookieView(
-            settings=settings,
+            reloader=Reloader(settings),
             budget=budget,
             store=store,
             bookie_id=bookie_id,
@@ -296,6 +297,23 @@ class BookieServer:
         )
         self.collector.on_freed.append(self.disk_checks.request_after_current)
         self._follow_directories()
+        view.reloader.checks.append(self.disk_checks.check_settings)
+        view.reloader.observers.append(self._reconfigure)
+
+    def _reconfigure(self, settings: BookieSettings) -> None:
+        """Pass reloaded settings to every component that uses one of them."""
+        self.settings = settings
+        self.collector.reconfigure(settings)
+        self.disk_checks.reconfigure(settings)
+        self._checkpoints.reconfigure(settings)
+        self.index_compaction.set_interval(assembly.index_interval_s(settings))
+        self.identifier.limiter.set_rate(settings.gc_metadata_reads_per_s)
+        self._startup_scan.limiter.set_rate(settings.gc_metadata_reads_per_s)
+        self.reads.throttle.share_min = settings.read_share_min
+        if self.integrity is not None:
+            self.integrity.limiter.set_rate(settings.integrity_bytes_per_s)
+        if self.scrubber is not None:
+            self.scrubber.reconfigure(settings)
 
     def capacity(self) -> Capacity:
         """Return what the bookie still accepts."""

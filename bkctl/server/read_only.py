@@ -48,6 +48,9 @@ class ReadOnlyPolicy:
         self._severe: set[str] = set()  # subjects that also rule out recovery adds
         self.reports: Sequence[DirectoryReport] = ()
 
+    def reconfigure(self, settings: BookieSettings) -> None:
+        self._settings = settings
+
     @property
     def recovery_adds(self) -> bool:
         """Whether high-priority adds may be accepted while the bookie is read-only."""

@@ -61,6 +61,7 @@ COMMAND_LINES = {
     "bookie config get": "-c {conf}",
     "bookie config diff": "-c {conf}",
     "bookie config lint": "-c {conf}",
+    "bookie config reload": "bookie-1",
     "bookie config set": "gcWaitTime=600000 -c {new}",
     "bookie init": "-c {new}",
     "bookie list": "",
@@ -357,7 +358,8 @@ class Samples:
 def samples(directory: Path) -> Iterator[Samples]:
     uri = f"sqlite://{directory}/metadata.db"
     with Cluster(directory, uri=uri) as cluster:
-        cluster.add(RUNNING, ledgers=2)
+        (directory / "running.conf").touch()
+        cluster.add(RUNNING, ledgers=2).arguments += ["-c", str(directory / "running.conf")]
         second, empty = cluster.add(STOPPED), cluster.add(EMPTY)
         cluster.start()
         empty.stop()

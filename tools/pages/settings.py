@@ -56,8 +56,19 @@ def _bookie_tables() -> dict[str, str]:
         if key in _SECTIONS:
             rows = sections.setdefault(_SECTIONS[key], [])
         bounds = _bounds(setting.metadata["low"], setting.metadata["high"])
-        rows.append([f"`{key}`", _default(setting.name, setting.default), bounds, texts[setting.name]])
-    return {title: table(["Key", "Default", "Bounds", "Effect"], rows) for title, rows in sections.items()}
+        rows.append(
+            [
+                f"`{key}`",
+                _default(setting.name, setting.default),
+                bounds,
+                "yes" if setting.metadata["reloadable"] else "",
+                texts[setting.name],
+            ]
+        )
+    return {
+        title: table(["Key", "Default", "Bounds", "Reload", "Effect"], rows)
+        for title, rows in sections.items()
+    }
 
 
 def _other_keys_table() -> str:

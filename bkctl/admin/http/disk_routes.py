@@ -14,7 +14,7 @@ from aiohttp import web
 
 from bkctl.admin.http.responses import Handler, json_response, not_serving, read_json_object, wrong_method
 from bkctl.config.bookie import BookieSettings
-from bkctl.config.fields import value_as_text
+from bkctl.config.fields import is_auto, value_as_text
 from bkctl.errors import BadInputError
 from bkctl.server.component import BookieView
 from bkctl.server.directories.threads import DirectoryThreads
@@ -22,9 +22,7 @@ from bkctl.storage.journal.files import read_last_marks
 from bkctl.storage.pools import Cancel, run_in
 
 _FILES = {"journal": "*.txn", "entrylog": "*.log", "index": "*/*/*.idx"}
-_SETTINGS_ARE_FIXED = (
-    "nothing was changed: a running bookie cannot change its settings; edit the file and restart it"
-)
+_SETTINGS_ARE_FIXED = "nothing was changed: edit the bookie's file, and run 'bkctl bookie config reload'"
 
 
 class DiskRoutes:
@@ -140,7 +138,7 @@ def _configured_settings(settings: BookieSettings) -> dict[str, str]:
     return {
         each.metadata["key"]: value_as_text(settings, each)
         for each in fields(settings)
-        if each.metadata.get("key") in settings.origins
+        if each.metadata.get("key") in settings.origins and not is_auto(getattr(settings, each.name))
     }
 
 

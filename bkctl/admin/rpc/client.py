@@ -255,9 +255,14 @@ class AdminClient:
         return bool(response.status == health_pb2.HealthCheckResponse.SERVING)
 
     async def set_log_level(self, level: str) -> str:
-        """Set the log level (debug, info, warning or error) until the bookie exits."""
+        """Set the log level (debug, info, warning or error) until the next reload or restart."""
         response: pb.LogLevel = await self._call("set_log_level", pb.SetLogLevelRequest(level=level))
         return response.level
+
+    async def reload_config(self, *, dry_run: bool = False) -> pb.ConfigReload:
+        """Make the bookie read its configuration file again."""
+        response: pb.ConfigReload = await self._call("reload_config", pb.ReloadConfigRequest(dry_run=dry_run))
+        return response
 
     # ----------------------------------------------------------------------------------------------
 

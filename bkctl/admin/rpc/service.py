@@ -10,6 +10,7 @@ import logging
 import os
 import time
 from collections.abc import AsyncIterator, Iterator
+from dataclasses import asdict
 from typing import TYPE_CHECKING
 
 import numpy as np
@@ -19,7 +20,8 @@ from bkctl import __version__, native
 from bkctl.admin.rpc.scrub_messages import scrub_message
 from bkctl.admin.rpc.stats import StatsFeed, directory_message, disk_messages, gc_message, mode_message
 from bkctl.admin.v1 import admin_pb2 as pb
-from bkctl.config.bookie import BookieSettings, settings_as_text
+from bkctl.config.bookie import LOG_LEVELS, SETTINGS, BookieSettings, settings_as_text
+from bkctl.config.fields import as_text, is_auto, nominal
 from bkctl.errors import (
     BadInputError,
     BookieHandleNotAvailableError,
@@ -46,7 +48,6 @@ _STREAMS_MAX = 16
 _INTERVAL_MS_MIN, _INTERVAL_MS_MAX = 200, 60_000
 _PAGE_COUNT_MAX = 1000
 _RETAINED_IDS_MAX = 100_000
-_LOG_LEVELS = ("debug", "info", "warning", "error")
 
 log = logging.getLogger(__name__)
 
@@ -273,23 +274,33 @@ class AdminService:
         return directory_message(server, number)
 
     async def set_log_level(self, request: pb.SetLogLevelRequest) -> pb.LogLevel:
-        """Set the level of the root logger until the process exits."""
+        """Set the level of the root logger until the next reload or restart."""
         level = request.level.lower()
-        if level not in _LOG_LEVELS:
+        if level not in LOG_LEVELS:
             raise BadInputError(
-                f"unknown log level '{request.level[:20]}'; choose from {', '.join(_LOG_LEVELS)}"
+                f"unknown log level '{request.level[:20]}'; choose from {', '.join(LOG_LEVELS)}"
             )
-        logging.getLogger().setLevel(level.upper())
+        self._view.reloader.set_log_level(level)
         log.warning("the log level is now %s", level)
         return pb.LogLevel(level=level)
+
+    async def reload_config(self, request: pb.ReloadConfigRequest) -> pb.ConfigReload:
+        result = await self._serving().view.reloader.reload(dry_run=request.dry_run)
+        return pb.ConfigReload(**asdict(result))
 
     async def close(self) -> None:
         await cancel([self._collecting])
 
 
 def _settings(settings: BookieSettings) -> Iterator[pb.Setting]:
-    for key, value in sorted(settings_as_text(settings).items()):
-        yield pb.Setting(key=key, value=value, origin=settings.origins.get(key, "default"))
+    for key, text in sorted(settings_as_text(settings).items()):
+        value = getattr(settings, SETTINGS[key].name)
+        yield pb.Setting(
+            key=key,
+            value=as_text(nominal(value)) if is_auto(value) else text,
+            origin=settings.origins.get(key, "default"),
+            automatic=is_auto(value),
+        )
 
 
 def _within(ids: NDArray[np.int64], wanted: pb.LedgerFilter) -> NDArray[np.int64]:

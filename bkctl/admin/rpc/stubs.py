@@ -39,6 +39,7 @@ MUTATING_METHODS = frozenset(
         "ReleaseLedgers",
         "SetReadOnly",
         "SetLogLevel",
+        "ReloadConfig",
         "TakeDirectoryOffline",
         "BringDirectoryOnline",
     )

@@ -54,14 +54,16 @@ class Endpoint(_message.Message):
     def __init__(self, id: _Optional[str] = ..., protocol: _Optional[str] = ..., host: _Optional[str] = ..., port: _Optional[int] = ...) -> None: ...
 
 class Setting(_message.Message):
-    __slots__ = ("key", "value", "origin")
+    __slots__ = ("key", "value", "origin", "automatic")
     KEY_FIELD_NUMBER: _ClassVar[int]
     VALUE_FIELD_NUMBER: _ClassVar[int]
     ORIGIN_FIELD_NUMBER: _ClassVar[int]
+    AUTOMATIC_FIELD_NUMBER: _ClassVar[int]
     key: str
     value: str
     origin: str
-    def __init__(self, key: _Optional[str] = ..., value: _Optional[str] = ..., origin: _Optional[str] = ...) -> None: ...
+    automatic: bool
+    def __init__(self, key: _Optional[str] = ..., value: _Optional[str] = ..., origin: _Optional[str] = ..., automatic: _Optional[bool] = ...) -> None: ...
 
 class Mode(_message.Message):
     __slots__ = ("state", "read_only_reasons", "high_priority_writes")
@@ -726,6 +728,36 @@ class SetReadOnlyRequest(_message.Message):
     READ_ONLY_FIELD_NUMBER: _ClassVar[int]
     read_only: bool
     def __init__(self, read_only: _Optional[bool] = ...) -> None: ...
+
+class ReloadConfigRequest(_message.Message):
+    __slots__ = ("dry_run",)
+    DRY_RUN_FIELD_NUMBER: _ClassVar[int]
+    dry_run: bool
+    def __init__(self, dry_run: _Optional[bool] = ...) -> None: ...
+
+class ConfigReload(_message.Message):
+    __slots__ = ("file", "changes", "warnings")
+    FILE_FIELD_NUMBER: _ClassVar[int]
+    CHANGES_FIELD_NUMBER: _ClassVar[int]
+    WARNINGS_FIELD_NUMBER: _ClassVar[int]
+    file: str
+    changes: _containers.RepeatedCompositeFieldContainer[SettingChange]
+    warnings: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, file: _Optional[str] = ..., changes: _Optional[_Iterable[_Union[SettingChange, _Mapping]]] = ..., warnings: _Optional[_Iterable[str]] = ...) -> None: ...
+
+class SettingChange(_message.Message):
+    __slots__ = ("key", "before", "value", "state", "origin")
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    BEFORE_FIELD_NUMBER: _ClassVar[int]
+    VALUE_FIELD_NUMBER: _ClassVar[int]
+    STATE_FIELD_NUMBER: _ClassVar[int]
+    ORIGIN_FIELD_NUMBER: _ClassVar[int]
+    key: str
+    before: str
+    value: str
+    state: str
+    origin: str
+    def __init__(self, key: _Optional[str] = ..., before: _Optional[str] = ..., value: _Optional[str] = ..., state: _Optional[str] = ..., origin: _Optional[str] = ...) -> None: ...
 
 class SetLogLevelRequest(_message.Message):
     __slots__ = ("level",)

@@ -61,6 +61,10 @@ class Auditor:
         self._asked = False  # rewriting the delay requests an audit
         self.statistics = AuditorStatistics()
 
+    def set_period(self, period_s: float) -> None:
+        self._losses.set_period(period_s)
+        self._woken.set()
+
     @property
     def active(self) -> bool:
         """Whether this is the cluster's active auditor."""

@@ -32,6 +32,7 @@ class LostBookieTracker:
         """The first audit is due at once. `period_s` is the interval of periodic audits, or 0 for none."""
         self._period_s = period_s
         self._next_s = now_s
+        self._audited_s: float | None = None
         self._known: set[BookieId] = set()
         self._registered: frozenset[BookieId] = frozenset()
         self._since_s: dict[
@@ -80,4 +81,11 @@ class LostBookieTracker:
         """Record a complete audit, in which the `spared` bookies did not count as lost."""
         self._settled |= self._since_s.keys() - set(spared)
         self._since_s = {b: since_s for b, since_s in self._since_s.items() if b in spared}
-        self._next_s = now_s + self._period_s if self._period_s > 0 else math.inf
+        self._audited_s = now_s
+        self.set_period(self._period_s)
+
+    def set_period(self, period_s: float) -> None:
+        """Change the interval of periodic audits, including the current one."""
+        self._period_s = period_s
+        if self._audited_s is not None:
+            self._next_s = self._audited_s + period_s if period_s > 0 else math.inf

@@ -39,23 +39,20 @@ class CheckSchedule:
     ) -> None:
         """An interval of 0 or less disables a check. Each task in `works` covers all checks of its key."""
         self._underreplication = marks
-        self._intervals_s = {check: interval_s for check, interval_s in intervals_s.items() if interval_s > 0}
+        self.intervals_s = intervals_s  # new ones apply at the next poll
         self._works = works
         self._seen: dict[Check, tuple[int, float]] = {}  # a stored time, and since when it is known
 
     async def run(self) -> None:
         """Run until cancelled. Raises MetadataStoreError."""
-        await run_all(
-            self._repeat(wanted, checks, work)
-            for checks, work in self._works.items()
-            if (wanted := self._intervals_s.keys() & set(checks))
-        )
+        await run_all(self._repeat(checks, work) for checks, work in self._works.items())
 
-    async def _repeat(self, wanted: Collection[Check], checks: Collection[Check], work: CheckTask) -> None:
+    async def _repeat(self, checks: Collection[Check], work: CheckTask) -> None:
         backoff = Backoff(_FIRST_REPEAT_S, _REPEAT_S)
         while True:
+            wanted = [check for check in checks if self.intervals_s.get(check, 0) > 0]
             times = {check: await self._underreplication.last_check_ms(check) for check in wanted}
-            wait_s = min(self._wait_s(check, checked_ms) for check, checked_ms in times.items())
+            wait_s = min((self._wait_s(*each) for each in times.items()), default=_POLL_S)
             if wait_s > 0 or await self._underreplication.disabled_stat() is not None:
                 await asyncio.sleep(min(max(wait_s, 1), _POLL_S))
                 continue
@@ -81,4 +78,4 @@ class CheckSchedule:
         if self._seen.get(check, (None, 0))[0] != checked_ms:
             self._seen[check] = checked_ms, now_s
         since_s = max(time.time() - checked_ms / 1000, now_s - self._seen[check][1])
-        return self._intervals_s[check] - since_s
+        return self.intervals_s[check] - since_s

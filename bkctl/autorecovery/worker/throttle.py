@@ -74,6 +74,10 @@ class ReplicationThrottle:
         self._adaptive_throttles: defaultdict[BookieId, AdaptiveThrottle] = defaultdict(AdaptiveThrottle)
         self._windows: dict[BookieId, _ByteSemaphore] = {}
 
+    def set_rate(self, bytes_per_s: float) -> None:
+        """Change the limit, also for the copies in progress."""
+        self._limiter.set_rate(bytes_per_s)
+
     async def take(self, count: int) -> None:
         """Wait until `count` more bytes may be sent."""
         await self._limiter.acquire(count)
@@ -88,7 +92,8 @@ class ReplicationThrottle:
         """
         adaptive, is_limited = self._adaptive_throttles[target], self._limiter.is_limited
         window = self._windows.setdefault(
-            target, _ByteSemaphore(lambda: WINDOW_BYTES_MAX if is_limited else adaptive.allowed_bytes)
+            target,
+            _ByteSemaphore(lambda: WINDOW_BYTES_MAX if self._limiter.is_limited else adaptive.allowed_bytes),
         )
         async with window.of(count):
             async with self._memory.of(max(count, count_max)):

@@ -71,7 +71,8 @@ def _apply_log_variables() -> None:
     root = os.environ.get("PULSAR_LOG_ROOT_LEVEL") or appender
     names = [_LOG4J_LEVELS.get(name.lower(), name.lower()) for name in (appender, root)]
     # In Pulsar's log4j2.yaml, a record must pass both levels. An unknown name wins, so that it is reported.
-    os.environ.setdefault(LEVEL_VARIABLE, max(names, key=lambda name: LEVELS.get(name, sys.maxsize)))
+    if os.environ.get("PULSAR_LOG_LEVEL") or os.environ.get("PULSAR_LOG_ROOT_LEVEL"):
+        os.environ.setdefault(LEVEL_VARIABLE, max(names, key=lambda name: LEVELS.get(name, sys.maxsize)))
     if os.environ.get("PULSAR_LOG_FORMAT") == "json":
         os.environ.setdefault(FORMAT_VARIABLE, "json")
 

@@ -74,6 +74,7 @@ class LocalBookie:
             NotFoundError: The context is unknown.
         """
         from bkctl.config.bookie import load_bookie_settings
+        from bkctl.runtime.log_format import LEVEL_VARIABLE, configured_level_name
 
         overrides: dict[str, str] = {}
         for pair in self.settings or []:
@@ -91,12 +92,15 @@ class LocalBookie:
             "forceReadOnlyBookie": "true" if force_read_only else None,
         }
         overrides |= {key: value for key, value in flags.items() if value}
+        origins = {}
+        if "bkctl.logLevel" not in overrides and (level := configured_level_name()):
+            overrides["bkctl.logLevel"], origins["bkctl.logLevel"] = level, LEVEL_VARIABLE
         options = global_options()
         if options.metadata_uri or options.context:
             context = resolve_context(options)
             overrides["metadataServiceUri"] = context.metadata_uri
             configure_client_security(context)
-        loaded = load_bookie_settings(self.conf, overrides)
+        loaded = load_bookie_settings(self.conf, overrides, origins)
         if loaded.metadata_uri:
             if not (options.metadata_uri or options.context):
                 use_configured_uri(options, loaded.metadata_uri)
@@ -121,7 +125,7 @@ class LocalBookie:
         overrides["metadataServiceUri"] = context.metadata_uri
         configure_client_security(replace(context, bookie_conf=""))  # see `_use_store_credentials`
         origin = f"context {context.name}" if context.name else "BKCTL_METADATA_URI"
-        return load_bookie_settings(self.conf, overrides, {"metadataServiceUri": origin})
+        return load_bookie_settings(self.conf, overrides, origins | {"metadataServiceUri": origin})
 
     def directories(self, *, only_looking: bool = True) -> "BookieDirectories":
         """Return the directories of a local bookie, for commands that work on its files.

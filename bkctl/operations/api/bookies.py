@@ -9,6 +9,7 @@ from bkctl.operations.bookies.common import parse_bookie_id, require_non_negativ
 from bkctl.operations.progress import ProgressCallback
 
 if TYPE_CHECKING:
+    from bkctl.config.reload import ConfigReload
     from bkctl.formats.scrub import ScrubStatus
     from bkctl.operations.bookies.control import BookieMode
     from bkctl.operations.bookies.rename import RenamePlan, RenameResult, ReplacementPlan, ReplacementResult
@@ -162,7 +163,7 @@ class BookieOperations(AdminBase):
 
     @changing(succeeded=unless_raised)
     async def set_log_level(self, bookie_id: str, level: str) -> str:
-        """Change the log level of a running bookie until its next restart.
+        """Change the log level of a running bookie until its next reload or restart.
 
         Args:
             bookie_id: The bookie.
@@ -179,6 +180,44 @@ class BookieOperations(AdminBase):
         from bkctl.operations.bookies.control import set_log_level
 
         return await set_log_level(self._store, parse_bookie_id(bookie_id), level, self._admin_access)
+
+    async def plan_config_reload(self, bookie_id: str) -> "ConfigReload":
+        """Have a running bookie validate its configuration file, without applying it.
+
+        Args:
+            bookie_id: The bookie.
+
+        Returns:
+            What `reload_config` would return.
+
+        Raises:
+            BkctlError: As for `reload_config`.
+        """
+        return await self._reload(bookie_id, dry_run=True)
+
+    @changing(succeeded=unless_raised)
+    async def reload_config(self, bookie_id: str) -> "ConfigReload":
+        """Have a running bookie apply the rates, intervals, disk thresholds and log level of its file.
+
+        Args:
+            bookie_id: The bookie.
+
+        Returns:
+            The settings that were applied, that need a restart, or that are overridden.
+
+        Raises:
+            BadInputError: The file is unreadable or invalid. Nothing was changed.
+            BookieHandleNotAvailableError: The bookie is not registered or does not respond.
+            RefusedError: It has no file, cannot reload one, or would stop with the new thresholds.
+        """
+        return await self._reload(bookie_id, dry_run=False)
+
+    async def _reload(self, bookie_id: str, *, dry_run: bool) -> "ConfigReload":
+        from bkctl.operations.bookies.reload import reload_config
+
+        return await reload_config(
+            self._store, parse_bookie_id(bookie_id), self._admin_access, dry_run=dry_run
+        )
 
     async def plan_rename(
         self, old: str, new: str, conf: str | Path, *, progress: ProgressCallback | None = None

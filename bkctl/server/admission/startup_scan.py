@@ -36,7 +36,7 @@ class StartupScan:
     def __init__(self, store: MetadataStore, fences: KnownFences, reads_per_s: float) -> None:
         self._store = store
         self._fences = fences
-        self._reads = RateLimiter(reads_per_s)
+        self.limiter = RateLimiter(reads_per_s)
         self._lost_sessions = 0
         self._has_read_newest = asyncio.Event()
 
@@ -51,7 +51,7 @@ class StartupScan:
         for number, batch in enumerate(batched(map(LedgerId, reversed(ledger_ids)), _BATCH_LEDGERS)):
             if number * _BATCH_LEDGERS >= _NEWEST_LEDGERS:
                 self._has_read_newest.set()
-                await self._reads.acquire(len(batch))
+                await self.limiter.acquire(len(batch))
             await self._read_with_retries(batch)
         self._has_read_newest.set()
         log.info("checked which of %s are open", count_of(len(ledger_ids), "ledger"))

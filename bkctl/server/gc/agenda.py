@@ -31,7 +31,7 @@ class Agenda:
         self.running: Pass | None = None
         self.failure = ""
         self.failed_logs: set[int] = set()
-        self._policy = policy
+        self.policy = policy
         self._finished: set[CompactionType] = set()  # in this round
         self._premature: dict[CompactionType, int] = {}  # see `finish_pass`
         self._irreducible: dict[int, int] = {}  # the live bytes by log; see `note_compaction`
@@ -58,7 +58,7 @@ class Agenda:
 
     def begin_pass(self, state: DirectoryState | None, now_s: float) -> bool:
         """Begin the next pass of the round, or return False if none is due."""
-        goal = None if state is None else planner.choose_goal(self._policy, state)
+        goal = None if state is None else planner.choose_goal(self.policy, state)
         if goal is None or (goal.is_scheduled and goal.kind in self._finished):
             return False
         self.running = Pass(goal, now_s)
@@ -68,7 +68,7 @@ class Agenda:
         """Return what follows a compaction. A queued round takes over, because it may serve a request."""
         if state is None or is_round_queued:
             return Step.STOP
-        step, self.running = planner.next_step(self._policy, state, now_s)
+        step, self.running = planner.next_step(self.policy, state, now_s)
         return step
 
     def finish_pass(self, cleared_count: int, *, is_clearing: bool) -> Pass | None:

@@ -19,6 +19,7 @@ import asyncio
 import logging
 import math
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
@@ -35,12 +36,13 @@ from bkctl.server.gc.clearance import ClearedLedgers
 from bkctl.server.gc.grace_keeper import GraceKeeper
 from bkctl.server.gc.job import Job
 from bkctl.server.gc.ledger_deletion import LedgerDeletion
-from bkctl.server.gc.ledgers import GarbageLedgerFinder
+from bkctl.server.gc.ledgers import GarbageLedgerFinder, GcRateLimits
 from bkctl.server.gc.load import ClientLoad
 from bkctl.server.gc.outlook import Circumstances, Outlook, outlook_of
 from bkctl.server.gc.planner import MAJOR, MINOR
 from bkctl.server.gc.policy import CompactionType, GcPolicy
 from bkctl.server.gc.pressure import Disk, disks_by_path
+from bkctl.server.gc.remedy import describe_remedy
 from bkctl.server.gc.schedule import Schedule, now_s
 from bkctl.server.gc.searches import Scope, Searches
 from bkctl.server.gc.space import DirectorySpace, disk_uses, reclaimable_bytes
@@ -82,6 +84,7 @@ class GarbageCollector:
         labels: VolumeLabels,
         spawn: Spawn,
         sort_bytes_max: int,
+        bookie_id: str,
     ) -> None:
         """`open_metadata` opens an entry log metadata cache, given a ledger directory and its index.
 
@@ -89,6 +92,7 @@ class GarbageCollector:
         `sort_bytes_max` is the memory in which each directory's compaction may sort entries.
         """
         self.policy = GcPolicy.of(settings)
+        self._settings, self._bookie_id = settings, bookie_id
         self.on_freed: list[Callable[[], None]] = []
         self._storage = bookie.storage
         self._fs = fs
@@ -131,6 +135,23 @@ class GarbageCollector:
         self._last_run_s: float | None = None
         self._request = asyncio.Lock()
         self._skipped: str | None = None
+
+    def reconfigure(self, settings: BookieSettings) -> None:
+        """Adopt reloaded settings, also for the work and the intervals in progress."""
+        shared, self._settings = self._shared, settings
+        shared.garbage.set_rate(GcRateLimits.of(settings))
+        if (policy := GcPolicy.of(settings)) == self.policy:
+            return
+        self.policy = shared.policy = shared.ledgers.policy = policy
+        self._limits.step_bytes_max = planner.step_bytes_max(policy)
+        self._retries = Backoff(_RETRY_S, policy.interval_s)
+        for worker in self._workers:
+            worker.follow_policy()
+        self.update_disks(self._reports)
+        if self._deleted.has_run:  # no period ends without a search
+            self._grace.note_search()
+        if any(disk.pressure for disk in self._pressed_disks()):
+            self._retry_at_s = now_s()
 
     def _new_worker(self, number: int) -> DirectoryWorker:
         current = self._storage.current_directories[number]
@@ -484,6 +505,9 @@ class GarbageCollector:
                 next_collection_s=self._next_collection_s(),
             )
             outlook = outlook_of(self.policy, state, known)
+            if (obstacle := outlook.obstacle) and obstacle.settings:
+                remedy = describe_remedy(self._settings, self._bookie_id, obstacle.settings)
+                outlook = replace(outlook, obstacle=replace(obstacle, text=f"{obstacle.text}; {remedy}"))
         return DirectorySpace(*paths, worker.files, worker.sweeper.survey, outlook)
 
 

@@ -17,6 +17,7 @@ from functools import partial
 from pathlib import Path
 
 from bkctl.errors import CorruptDataError
+from bkctl.runtime.tasks import wait_for
 from bkctl.server.disk_monitor import DirectoryReport, DirectoryRole
 from bkctl.storage.device.scheduler import IoClass
 from bkctl.storage.device.turns import take_turn
@@ -47,7 +48,7 @@ class IndexCompaction:
         interval_s: float | None,
         disk_reports: Callable[[], Sequence[DirectoryReport]],
     ) -> None:
-        """`paths` holds each ledger directory's locations index. `interval_s` is None unless it is set."""
+        """`paths` holds each ledger directory's locations index. `interval_s` is None for `auto`."""
         self.paths = paths
         self.in_progress: set[Path] = set()  # includes queued indexes
         self.count = 0  # compactions since startup
@@ -56,22 +57,29 @@ class IndexCompaction:
         self._interval_s = interval_s
         self._disk_reports = disk_reports
         self._is_closed = False
+        self._changed = asyncio.Event()
         self._threads: dict[DirectoryStorage, DiskExecutor] = {}
         self._attempts: dict[Path, tuple[float, float]] = {}  # the last one's end and duration
         self._requested: asyncio.Task[None] | None = None
 
     async def run(self) -> None:
         """Compact the indexes whenever they are due. An interval of 0 or less leaves that to RocksDB."""
-        if self._interval_s is None:
-            await asyncio.gather(*map(self._compact_after_deletions, self.paths))
-        elif self._interval_s > 0:
-            await self._compact_periodically(self._interval_s)
+        await asyncio.gather(self._compact_periodically(), *map(self._compact_after_deletions, self.paths))
 
-    async def _compact_periodically(self, interval_s: float) -> None:
-        """Compact every `interval_s` plus up to 100% jitter, so that bookies do not compact together."""
-        while True:
-            await asyncio.sleep(interval_s * (1 + random.random()))
-            await self._compact([path for path in self.paths if path not in self.in_progress])
+    def set_interval(self, interval_s: float | None) -> None:
+        """Change the interval. A different one begins now."""
+        if interval_s != self._interval_s:
+            self._interval_s = interval_s
+            self._changed.set()
+
+    async def _compact_periodically(self) -> None:
+        """Compact after each interval plus up to 100% jitter, so that bookies do not compact together."""
+        while not self._is_closed:
+            self._changed.clear()
+            interval_s = self._interval_s or 0
+            await wait_for(self._changed, interval_s * (1 + random.random()) if interval_s > 0 else None)
+            if not self._changed.is_set():
+                await self._compact([path for path in self.paths if path not in self.in_progress])
 
     async def _compact_after_deletions(self, path: Path) -> None:
         while True:
@@ -79,7 +87,7 @@ class IndexCompaction:
             if self._is_closed:
                 return
             with suppress(OSError, CorruptDataError):  # the directory's own checks report it
-                if await self._is_due(path) and path not in self.in_progress:
+                if self._interval_s is None and await self._is_due(path) and path not in self.in_progress:
                     await self._compact([path], logging.DEBUG)
 
     async def _is_due(self, path: Path) -> bool:
@@ -156,6 +164,7 @@ class IndexCompaction:
         if self._requested is not None:
             self._requested.cancel()
         self._is_closed = True
+        self._changed.set()
         for thread in [*self._threads.values()]:
             stop = partial(thread.shutdown, cancel_futures=True)
             await run_in(self._storage.shared_pool, stop, on_cancel=Cancel.ABANDON)

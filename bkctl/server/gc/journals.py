@@ -27,7 +27,7 @@ class JournalSpace:
         journals: Sequence[Journal],
         request_checkpoint: Callable[[], None],
     ) -> None:
-        self._policy = policy
+        self.policy = policy
         self._journals = dict(zip(paths, journals, strict=True))
         self._configured_bytes = [journal.file_bytes_max for journal in journals]
         self._request_checkpoint = request_checkpoint
@@ -42,11 +42,11 @@ class JournalSpace:
             if (disk := disks.get(path)) is None:
                 continue
             journal.file_bytes_max = min(configured_bytes, disk.journal_bytes)
-            journal.free_bytes_min = planner.journal_free_bytes_min(self._policy, disk)
+            journal.free_bytes_min = planner.journal_free_bytes_min(self.policy, disk)
             if disk.usable_bytes < journal.free_bytes_min:
                 short.append(journal)
             can_roll = not (journal.ending or journal.waits_for_space)
-            if can_roll and planner.should_roll_journal(self._policy, disk, journal.mark().offset):
+            if can_roll and planner.should_roll_journal(self.policy, disk, journal.mark().offset):
                 journal.end_file()
             if disk.pressure and journal.unreleased_files > 0:
                 self._request_checkpoint()

@@ -65,7 +65,7 @@ class LedgerDeletion:
         self._counters = counters
         self._on_deleted = on_deleted
         self._durable_count = 0
-        self._policy = policy
+        self.policy = policy
         self._removals = bookie.removals
         self._deleting = asyncio.Lock()
         self._handing_off = asyncio.Lock()
@@ -77,12 +77,12 @@ class LedgerDeletion:
         """When `delete_expired` has work, or infinity. After a failure, only the next search retries."""
         if not self._is_listing_valid:
             return math.inf
-        return self._removals.deleted.next_end_s(self._policy.grace_s)
+        return self._removals.deleted.next_end_s(self.policy.grace_s)
 
     @property
     def next_hand_off_s(self) -> float:
         """When `hand_off_expired` has work, or infinity."""
-        return self._removals.moved.next_end_s(self._policy.moved_grace_s, self._unverified)
+        return self._removals.moved.next_end_s(self.policy.moved_grace_s, self._unverified)
 
     async def delete_missing(self, *, ends_grace: bool) -> None:
         """Search for the ledgers that the metadata store does not have."""
@@ -145,7 +145,7 @@ class LedgerDeletion:
             await self._garbage.update_periods(new)
             # Of a ledger that was handed off, only a record remains, which needs no grace period.
             due = np.union1d(await self._find_expired(), missing[~is_stored])
-            count = await self._delete_confirmed(due, local, self._policy.grace_s)
+            count = await self._delete_confirmed(due, local, self.policy.grace_s)
         await self._garbage.forget_returned(local)
         return count
 
@@ -156,11 +156,11 @@ class LedgerDeletion:
             return 0
         local = await self._local_ledgers()
         self._removals.deleted.keep_only(local)
-        return await self._delete_confirmed(await self._find_expired(), local, self._policy.grace_s)
+        return await self._delete_confirmed(await self._find_expired(), local, self.policy.grace_s)
 
     async def _find_expired(self) -> NDArray[np.int64]:
         """Return the ledgers whose period has ended, and that have not been restored since it began."""
-        expired = partial(self._removals.deleted.expired, self._policy.grace_s, now_s())
+        expired = partial(self._removals.deleted.expired, self.policy.grace_s, now_s())
         await self._garbage.update_periods(candidates := expired())
         return np.intersect1d(candidates, expired(), assume_unique=True)
 
@@ -186,10 +186,10 @@ class LedgerDeletion:
         self._unverified = found
         if await self._garbage.read_pause():
             return 0
-        return await self._hand_off(lengths, None if ends_grace else self._policy.moved_grace_s)
+        return await self._hand_off(lengths, None if ends_grace else self.policy.moved_grace_s)
 
     async def _hand_off_expired(self) -> int:
-        grace_s = self._policy.moved_grace_s
+        grace_s = self.policy.moved_grace_s
         due = np.intersect1d(self._removals.moved.expired(grace_s, now_s()), self._unverified)
         try:
             if not due.size or await self._garbage.read_pause():

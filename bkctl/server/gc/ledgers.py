@@ -35,6 +35,7 @@ from itertools import compress
 import numpy as np
 from numpy.typing import NDArray
 
+from bkctl.config.bookie import BookieSettings
 from bkctl.errors import (
     CorruptDataError,
     MetadataLostError,
@@ -107,6 +108,14 @@ class GcRateLimits:
     reads_at_once: int  # gcOverreplicatedLedgerMaxConcurrentRequests
     replica_bytes_per_s: int = 50 << 20  # bkctl.integrityBytesPerSecond
 
+    @classmethod
+    def of(cls, settings: BookieSettings) -> "GcRateLimits":
+        return cls(
+            settings.gc_metadata_reads_per_s,
+            settings.gc_over_replicated_at_once,
+            settings.integrity_bytes_per_s,
+        )
+
 
 class GarbageLedgerFinder:
     """Finds garbage ledgers without deleting them. Every coroutine may raise MetadataStoreError.
@@ -138,7 +147,13 @@ class GarbageLedgerFinder:
         self.is_paused = False
         self._rate = rate
         self._reads = RateLimiter(rate.reads_per_second)
+        self._replica_bytes = RateLimiter(rate.replica_bytes_per_s)
         self._store_is_trusted = False  # by the last listing
+
+    def set_rate(self, rate: GcRateLimits) -> None:
+        self._rate = rate
+        self._reads.set_rate(rate.reads_per_second)
+        self._replica_bytes.set_rate(rate.replica_bytes_per_s)
 
     async def read_pause(self) -> bool:
         """Update and return `is_paused`."""
@@ -257,8 +272,8 @@ class GarbageLedgerFinder:
         """Return the ledgers whose unindexed records are garbage, and why others are not; see `clearance`."""
         if not self._store_is_trusted:
             return ledger_ids[:0], "the metadata store could not be verified"
-        peers, bytes_per_s = self._peers, self._rate.replica_bytes_per_s
-        replicas = None if peers is None else ReplicaCheck(self._storage, peers, bytes_per_s)
+        peers = self._peers
+        replicas = None if peers is None else ReplicaCheck(self._storage, peers, self._replica_bytes)
         check = ClearanceCheck(self._deletions, self._storage, replicas, self._reads)
         await self._guard.verify()
         for group in self._groups(ledger_ids):
@@ -314,7 +329,7 @@ class GarbageLedgerFinder:
         """
         obstacles: dict[LedgerId, str] = {}
         if self._peers is not None:
-            check = ReplicaCheck(self._storage, self._peers, self._rate.replica_bytes_per_s)
+            check = ReplicaCheck(self._storage, self._peers, self._replica_bytes)
             for batch in _batches(moved, min(self._rate.reads_at_once, _READS_BEGUN_MAX)):
                 async with aclosing(self._verified(batch, check, obstacles, grace_s)) as verified:
                     async for ledger_id in verified:

@@ -2,7 +2,7 @@
 
 A setting that only delays counts as an obstacle only under pressure, because a delay is harmless while there
 is space. Its suggested value is twice as generous as necessary, so that the obstacle does not return at the
-next burst. All settings that stand in the way are named at once, because each change costs a restart.
+next burst. All settings that stand in the way are named at once, and `remedy` adds the commands.
 """
 
 import math
@@ -107,12 +107,7 @@ def _describe_settings(first: _Setting, state: DirectoryState, known: Circumstan
         remaining = _obstacles(setting.policy, state, known)
         setting = next((each for each in remaining if isinstance(each, _Setting)), None)
     causes = "; ".join(f"{key} {effect}" for key, effect in effects.items())
-    assignments = " ".join(f"{key}={value}" for key, value in values.items())
-    removed, them = ("this setting", "it") if len(values) == 1 else ("these settings", "them")
-    if any(key.startswith("compactionRate") for key in values):  # otherwise another of them would apply
-        removed += " (with any other compactionRate* and isThrottleByBytes)"
-    text = f"{causes}; remove {removed} or set {them} as shown, and restart the bookie: {assignments}"
-    return Obstacle(ObstacleKind.SETTING, text, values)
+    return Obstacle(ObstacleKind.SETTING, causes, values)
 
 
 def _next_compaction(policy: GcPolicy, state: DirectoryState, known: Circumstances) -> Outlook:

@@ -49,15 +49,15 @@ class ListingPeers(Peers, Protocol):
 
 
 class ReplicaCheck:
-    """Verifies ledgers during one garbage collection, reading at most `bytes_per_s` from other bookies.
+    """Verifies ledgers during one garbage collection, with a `limiter` of the bytes from other bookies.
 
     A bookie that does not respond is not asked again.
     """
 
-    def __init__(self, storage: LedgerStorage, peers: ListingPeers, bytes_per_s: int) -> None:
+    def __init__(self, storage: LedgerStorage, peers: ListingPeers, limiter: RateLimiter) -> None:
         self._storage = storage
         self._peers = peers
-        self._limiter = RateLimiter(bytes_per_s)
+        self._limiter = limiter
         self._failed: set[BookieId] = set()
         self._without_lists: set[BookieId] = set()
 

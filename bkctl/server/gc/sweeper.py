@@ -40,7 +40,7 @@ _CLEARANCE = "clearance"
 _EXAMINE_AGAIN_S = 60.0  # for a ledger that could not be cleared, because that may read all its replicas
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class Shared:
     """What all directories of a garbage collector share.
 

@@ -55,7 +55,12 @@ class Compaction:
     kind: CompactionType
     steps: Steps[CompactionResult]
     aborted: asyncio.Event = field(default_factory=asyncio.Event)
+    woken: asyncio.Event = field(default_factory=asyncio.Event)  # it was aborted, or its rate has changed
     is_stepping: bool = False
+
+    def abort(self) -> None:
+        self.aborted.set()
+        self.woken.set()
 
 
 class DirectoryWorker:
@@ -171,11 +176,17 @@ class DirectoryWorker:
         goal = None if self._agenda.failure else self._choose_goal()
         return goal is not None and bool(self._choose_sources(goal))
 
+    def follow_policy(self) -> None:
+        """Adopt the shared policy after a reload. A running compaction continues at the new rate."""
+        self._agenda.policy = self._shared.policy
+        if self.compaction:
+            self.compaction.woken.set()
+
     def follow_pauses(self) -> None:
         """Abort the running compaction if its kind has been paused or suspended. That loses no data."""
         running, state = self.compaction, self.state
         if running and state and planner.should_abort(self._shared.policy, state, running.kind):
-            running.aborted.set()
+            running.abort()
             if running.is_stepping:
                 self.thread.interrupt()
 
@@ -183,7 +194,7 @@ class DirectoryWorker:
         """Abort all work, because the directory has gone offline or the bookie stops."""
         self.thread.stop()
         if self.compaction:
-            self.compaction.aborted.set()
+            self.compaction.abort()
 
     def start_collection(self) -> None:
         """Delete the dead logs after a search for garbage ledgers, and start the compactions that are due."""
@@ -405,7 +416,8 @@ class DirectoryWorker:
             if reached.entries:
                 self.entry_bytes = reached.size_bytes / reached.entries
                 if pause_s := planner.rate_pause_s(self._shared.policy, reached, now_s() - began_s):
-                    await wait_for(compaction.aborted, pause_s)
+                    await wait_for(compaction.woken, pause_s)
+                compaction.woken.clear()
                 began_s = now_s()
         if self._disks is not None:
             self.copy_rate.note(reached, stepping_s, self._disks[0].log_bytes)

@@ -148,7 +148,7 @@ class IntegrityCheck:
         self._ledgers = ledgers
         self._peers = peers
         self._flush = flush
-        self._limiter = RateLimiter(bytes_per_s)
+        self.limiter = RateLimiter(bytes_per_s)
         self._logged_s = time.monotonic()
         self._failed = array("q")  # ledgers that failed in the last pass
         self._scanned_all = False
@@ -339,7 +339,7 @@ class IntegrityCheck:
     ) -> "asyncio.Future[None]":
         """Store an entry once the rate limit and the capacity allow it, and return a future for its sync."""
         loop = asyncio.get_running_loop()
-        await self._limiter.charge(len(entry))
+        await self.limiter.charge(len(entry))
         synced: asyncio.Future[None] = loop.create_future()
 
         def then() -> None:

@@ -37,7 +37,7 @@ class LedgerIdentifier:
     def __init__(self, storage: LedgerStorage, guard: StoreGuard, reads_per_s: float) -> None:
         self._storage = storage
         self._guard = guard
-        self._reads = RateLimiter(reads_per_s)
+        self.limiter = RateLimiter(reads_per_s)
         self._new: set[int] = set()
         self._wake = asyncio.Event()
 
@@ -60,7 +60,7 @@ class LedgerIdentifier:
             count = _LEDGERS_AT_ONCE - len(ledger_ids)
             ledger_ids, old = [*ledger_ids, *filter(self._is_unidentified, old[:count].tolist())], old[count:]
             if ledger_ids:
-                await self._reads.acquire(len(ledger_ids))
+                await self.limiter.acquire(len(ledger_ids))
                 while not await self._identify(ledger_ids):
                     await asyncio.sleep(_RETRY_S)
                 await asyncio.sleep(_PAUSE_S)

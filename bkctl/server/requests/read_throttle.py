@@ -69,7 +69,7 @@ class ReadThrottle:
 
     def __init__(self, statistics: BookieStatistics, share: float) -> None:
         self._statistics = statistics
-        self._share_min = share
+        self.share_min = share
         self._share = 1.0  # the readers' current share of the time
         self._paid_ns = 0  # the time at which all reads served so far are within that share
         self._seen = (statistics.now_ns(), 0, 0)  # the last sample: time, bytes added, CPU wait time
@@ -77,7 +77,7 @@ class ReadThrottle:
     def served(self, peer: ThrottledPeer, since_ns: int) -> None:
         """Account for catch-up reads served to `peer` since `since_ns`, and pause it if necessary."""
         state = peer.throttle_state
-        if state.writes or state.pause_budget_ns <= 0 or self._share_min == 1:
+        if state.writes or state.pause_budget_ns <= 0 or self.share_min == 1:
             return
         now_ns = self._statistics.now_ns()
         if now_ns - self._seen[0] >= _SAMPLE_NS:
@@ -112,6 +112,6 @@ class ReadThrottle:
         if added == added_before:
             self._share = 1
         elif waited - waited_before > (now_ns - before_ns) * _WAITING_MAX:
-            self._share = max(self._share / 2, self._share_min)
+            self._share = max(self._share / 2, self.share_min)
         else:
             self._share = min(self._share + (now_ns - before_ns) / _EASING_NS, 1)

@@ -80,6 +80,8 @@ class DirectoryScrubber:
         self._throttle = ScrubThrottle(
             self._storage.io, self._resumed, _BYTES_PER_S_MIN, self.is_outside_hours
         )
+        self._repair_throttle = ScrubThrottle(self._storage.io, self._resumed, environment.repair_bytes_per_s)
+        self._idle: asyncio.Timeout | None = None  # the wait for the next pass
         self._saving = asyncio.Lock()
         self._errors = (
             {"pass": "an earlier pass had to skip part of the data"} if self.progress.failed else {}
@@ -156,6 +158,15 @@ class DirectoryScrubber:
             self._requested.set()
         await self._save()
 
+    def follow_settings(self) -> None:
+        """Adapt the scans in progress, or the wait for the next pass, to the environment's new settings."""
+        self._repair_throttle.set_rate(self._environment.repair_bytes_per_s)
+        if self._idle is None:
+            self._choose_rate()
+        elif not self._idle.expired():
+            idle_s = self._idle_s()
+            self._idle.reschedule(None if idle_s is None else asyncio.get_running_loop().time() + idle_s)
+
     async def _repeat(self, step: Callable[[], Awaitable[None]]) -> None:
         """Run `step` until cancelled, and back off after a failure. No failure stops the bookie."""
         backoff = Backoff(_RETRY_S_MIN, _RETRY_S_MAX)
@@ -179,7 +190,7 @@ class DirectoryScrubber:
 
     async def _next_pass(self) -> None:
         progress = self.progress
-        await wait_for(self._requested, self._idle_s())
+        await self._await_pass()
         await self._resumed.wait()
         self._requested.set()  # after a failure, continue without another wait
         if self._restart or not progress.running:
@@ -205,6 +216,14 @@ class DirectoryScrubber:
         if not self._restart:
             self._end_pass()
             await self._save()
+
+    async def _await_pass(self) -> None:
+        try:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(self._idle_s()) as self._idle:
+                    await self._requested.wait()
+        finally:
+            self._idle = None
 
     def _idle_s(self) -> float | None:
         """Return the time until the next pass is due, or None if only a request starts it."""
@@ -242,9 +261,12 @@ class DirectoryScrubber:
             unscanned.update(remaining)
         sizes = await environment.in_thread(self._storage, lambda: sum(map(self._log_size, remaining)))
         self.total_bytes = progress.scanned_bytes + sizes
-        rate: float = progress.bytes_per_s
+        self._choose_rate()
+
+    def _choose_rate(self) -> None:
+        rate: float = self.progress.bytes_per_s
         if rate == FOLLOW_PERIOD:
-            duration_s = _PERIOD_SHARE * environment.scan_time_s or float("inf")
+            duration_s = _PERIOD_SHARE * self._environment.scan_time_s or float("inf")
             rate = max(self.total_bytes * (1 + _INDEX_SHARE) / duration_s, _BYTES_PER_S_MIN)
         self._throttle.set_rate(rate)
 
@@ -425,9 +447,7 @@ class DirectoryScrubber:
         if not self._to_scan:
             await self._logs_reported.wait()
             return
-        environment = self._environment
-        throttle = ScrubThrottle(self._storage.io, self._resumed, environment.repair_bytes_per_s)
-        await self._scan_log(min(self._to_scan), throttle)
+        await self._scan_log(min(self._to_scan), self._repair_throttle)
 
     async def _examine(self, keys: list[bytes], seen_in: int = -1) -> None:
         before = len(self._reports.unrepaired), self.repair.found

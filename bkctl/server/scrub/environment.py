@@ -30,7 +30,7 @@ _Given = TypeVarTuple("_Given")
 _Result = TypeVar("_Result")
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class ScrubEnvironment:
     """The dependencies and settings of a scrub.
 

@@ -3,6 +3,7 @@
 import asyncio
 from pathlib import Path
 
+from bkctl.config.bookie import BookieSettings, scrub_window
 from bkctl.formats.scrub import IDLE, LEDGERS_MAX, PAUSED, SCRUBBING, WAITING, ScrubStatus
 from bkctl.formats.scrub_state import Incident, ScrubState
 from bkctl.server.scrub.directory import DirectoryScrubber, load_state
@@ -18,6 +19,15 @@ class Scrubber:
         self._directories: dict[int, DirectoryScrubber] = {}
         self._detached = ScrubStatus()  # the counters of detached directories, so that no total decreases
         self._loaded: dict[Path, ScrubState] = {}
+
+    def reconfigure(self, settings: BookieSettings) -> None:
+        """Adopt a reloaded period, hours and rate. A requested pass keeps the rate of its request."""
+        environment = self._environment
+        environment.period_s, environment.hours = settings.scrub_period_s, scrub_window(settings)
+        environment.repair_bytes_per_s = settings.integrity_bytes_per_s
+        environment.repair_limiter.set_rate(settings.integrity_bytes_per_s)
+        for directory in self._directories.values():
+            directory.follow_settings()
 
     async def load(self, storage: DirectoryStorage) -> None:
         """Read the state of a directory's last run, which `attach` requires. Raises OSError."""

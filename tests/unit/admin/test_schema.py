@@ -13,7 +13,7 @@ TOP = FOLDER.parents[2]
 
 METHODS = {
     "Describe", "WatchStats", "ListLedgers", "GetLedger", "Flush", "TriggerGc", "GetGcStatus", "PauseGc",
-    "ResumeGc", "SetReadOnly", "SetLogLevel", "GetRetainedLedgers", "ReleaseLedgers",
+    "ResumeGc", "SetReadOnly", "SetLogLevel", "ReloadConfig", "GetRetainedLedgers", "ReleaseLedgers",
     "GetScrubStatus", "StartScrub", "PauseScrub", "ResumeScrub",
     "ListLedgerDirectories", "TakeDirectoryOffline", "BringDirectoryOnline",
 }  # fmt: skip

@@ -203,6 +203,7 @@ _INDEX = Other("the old or the new index", "tests/unit/offline/repair/test_index
 _FILES = Other(_PART, "tests/unit/cli/test_generate.py")  # as `generate systemd`
 OTHERS = {
     "bookie flush": _REQUEST,
+    "bookie config reload": _REQUEST,
     "bookie log-level": _REQUEST,
     "bookie readonly": _REQUEST,
     "cluster bookie add": _LOCAL,

@@ -23,6 +23,7 @@ VALID = {
     **dict.fromkeys(_OFFLINE, "-c {work}/f.conf --yes"),
     "autorecovery start": "--timeout 5",
     "bench journal": "{work} -n 1",
+    "bookie config reload": "a",
     "bookie log-level": "debug a",
     "bookie readonly": "on a",
     "bookie start": "-c {work}/missing.conf",  # so that a failing test starts no server
@@ -79,6 +80,7 @@ FAILING = {
     "bookie layout finalize": [_NO_CONF],
     "bookie layout rollback": ["-c {work}/o.conf --confirm wrong"],
     "bookie layout upgrade": [_NO_CONF],
+    "bookie config reload": ["nobody", "a --pid 7"],
     "bookie log-level": ["debug nobody"],
     "bookie maintenance start": ["nobody", "a b c"],
     "bookie maintenance stop": ["d --all"],

@@ -163,3 +163,15 @@ def test_set_names_the_user_who_can_replace_the_file(bkctl, conf, monkeypatch):
     monkeypatch.setattr("os.access", lambda path, *_, **__: path != conf.parent)  # the tests may run as root
     refused = bkctl("bookie", "config", "set", "gcWaitTime=800000", "-c", str(conf))
     assert (refused.code, "as its owner, or as root" in refused.err) == (2, True)
+
+
+def test_auto_leaves_a_file_that_apache_bookkeeper_can_read(bkctl: Bkctl, conf: Path) -> None:
+    rows = run(bkctl, 0, "set", "gcWaitTime=auto", "compactionRate=auto", "-c", str(conf))
+    assert [(row["before"], row["value"]) for row in rows] == [("900000", "auto"), ("auto", "auto")]
+    assert conf.read_text() == FILE.replace("gcWaitTime", "# gcWaitTime")
+
+
+def test_the_value_from_which_auto_starts_is_a_difference(bkctl: Bkctl, conf: Path) -> None:
+    conf.write_text("compactionRate=1000\ngcWaitTime=Auto\n")
+    (row,) = run(bkctl, 10, "diff", "-c", str(conf))
+    assert (row["key"], row["value"], row["other"]) == ("compactionRate", "1000", "auto")

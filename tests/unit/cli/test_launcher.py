@@ -39,7 +39,7 @@ def apply(bkctl: Bkctl, variables: dict[str, str], *words: str) -> Result:
 @pytest.mark.parametrize(
     ("variables", "level"),
     [
-        ({}, "info"),
+        ({}, ""),
         ({"PULSAR_LOG_LEVEL": "TRACE"}, "debug"),
         ({"PULSAR_LOG_ROOT_LEVEL": "debug"}, "info"),
         ({"PULSAR_LOG_LEVEL": "debug", "PULSAR_LOG_ROOT_LEVEL": "warn"}, "warning"),
@@ -49,7 +49,7 @@ def apply(bkctl: Bkctl, variables: dict[str, str], *words: str) -> Result:
 def test_pulsars_variables_configure_the_log(bkctl: Bkctl, variables: dict[str, str], level: str) -> None:
     os.environ.update(variables, PULSAR_LOG_FORMAT="json")
     result = bkctl("__script", "pulsar", "bookie", "--set", "bookiePort=none")
-    assert (json.loads(result.err)["level"], os.environ["BKCTL_LOG_LEVEL"]) == ("error", level)
+    assert (json.loads(result.err)["level"], os.environ.get("BKCTL_LOG_LEVEL", "")) == ("error", level)
 
 
 def test_the_prefixes_override_each_other_and_the_file(bkctl: Bkctl) -> None:

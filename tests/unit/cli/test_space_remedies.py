@@ -30,8 +30,7 @@ from tests.unit.cli.results import items
 from tests.unit.server.gc_world import ME
 from tools.pages.health_codes import SECTIONS
 
-SET, REMOVE = "or set", "remove th"
-RESTART = "restart the bookie"
+SET, RUN = "to keep fixed limits", "machine, run"
 LONGEST_WAIT_S = 1800  # the longest interval that is suggested
 
 
@@ -183,21 +182,15 @@ def rejected_writes(name: str, number: int = errno.ENOSPC):
 # -- remedies ----------------------------------------------------------------------------------------
 
 
-def assignments_in(text: str) -> list[str]:
-    return re.findall(rf"{RESTART}:((?: \w+=\S+)+)", text)[0].split()
+def run_commands(b: FillingBookie, text: str) -> None:
+    for command in re.findall(rf"{RUN} `(.*?)`", text)[0].split(" && "):
+        result = b.run(command.removeprefix("bkctl "))
+        assert result.code == 0, result
 
 
 def set_values(b: FillingBookie, text: str) -> None:
-    assignments = " ".join(assignments_in(text))
-    result = b.run(f"bookie config set {assignments} -c {b.conf} --yes")
-    assert result.code == 0, result
-
-
-def remove_settings(b: FillingBookie, text: str) -> None:
-    keys = [each.partition("=")[0] for each in assignments_in(text)]
-    if "any other compactionRate* and isThrottleByBytes" in text:
-        keys += [r"compactionRate\w*", "isThrottleByBytes"]
-    b.conf.write_text(re.sub(rf"(?m)^({'|'.join(keys)})=.*\n", "", b.conf.read_text()))
+    assignments = re.findall(rf"{SET}, set:((?: \w+=\S+)+)", text)[0]
+    run_commands(b, re.sub(r"(?<=config set) .*?(?= -c )", assignments, text))
 
 
 def remove_foreign_files(b: FillingBookie, _text: str) -> None:
@@ -225,8 +218,7 @@ def release_ledgers(b: FillingBookie, text: str) -> None:
 
 STEPS: dict[str, Callable[[FillingBookie, str], object]] = {
     SET: set_values,
-    REMOVE: remove_settings,
-    RESTART: lambda b, _: b.restart(),
+    RUN: run_commands,
     "delete ledgers": lambda b, _: b.delete_ledger(),
     "remove foreign files": remove_foreign_files,
     "raise the quota": remove_foreign_files,  # which is how `reject_writes` ends
@@ -270,19 +262,21 @@ _BLOCKING = [
     (moved_before_a_search, {"gcOverreplicatedLedgerWaitTime": "86400000"}),
     (garbage_at(UNDER_PRESSURE), {SUSPENSION_KEY: "false"}),
 ]
+_SUFFICIENT_BY_DEFAULT = {"majorCompactionMaxTimeMillis", "minUsableSizeForEntryLogCreation"}
 _FREEING = ("delete ledgers", "remove foreign files", "grow the disk")
 CASES = [
     *(
         Case(
             "GC_PAUSED" if SUSPENSION_KEY in settings else "GC_BLOCKED",
             cause,
-            (step, RESTART),
+            (step,),
             settings,
             ObstacleKind.SETTING,
             frees=True,
         )
         for cause, settings in _BLOCKING
-        for step in (SET, REMOVE)
+        for step in (RUN, SET)
+        if step == RUN or not settings.keys() & _SUFFICIENT_BY_DEFAULT
     ),
     *(
         Case("GC_BLOCKED", without_space_to_copy, (step,), obstacle=ObstacleKind.NO_SPACE)
@@ -354,7 +348,7 @@ CASES = [
     Case(
         "BOOKIE_READONLY",
         garbage_at(0.951),
-        (SET, RESTART),
+        (SET,),
         {SUSPENSION_KEY: "false"},
         ObstacleKind.SETTING,
         "full",
@@ -428,7 +422,7 @@ def test_the_printed_remedy_ends_the_problem(bkctl: Bkctl, uri: str, tmp_path: P
         for step in case.steps:
             carry_out(b, step, text)
         b.await_disk_check()
-        if RESTART in case.steps:  # before time passes, in which even the old settings would free the space
+        if case.obstacle is ObstacleKind.SETTING:  # later, even the old settings would free the space
             assert b.run(f"gc run {ME}").code == 0
             eventually(lambda: b.disk.examined and not b.disk.obstacle, "the end of the obstacle")
         runs = b.status.counters.runs
@@ -441,6 +435,54 @@ def test_the_printed_remedy_ends_the_problem(bkctl: Bkctl, uri: str, tmp_path: P
             eventually(lambda: is_freed(b), "the space")
         eventually(lambda: case.code not in b.problems(), f"the end of {case.code}")
         eventually(lambda: b.disk.obstacle is None, "the end of the obstacle")
+
+
+@pytest.mark.system
+def test_a_bookie_that_fills_up_with_pulsars_settings_recovers_without_a_restart(
+    bkctl: Bkctl, uri: str, tmp_path: Path
+) -> None:
+    shipped = _PULSAR | {
+        "compactionRateByEntries": "1000",
+        "gcOverreplicatedLedgerWaitTime": "86400000",
+        "forceAllowCompaction": "true",
+    }
+    with filling_bookie(bkctl, uri, tmp_path) as b:
+        b.start(shipped)
+        server, kept = b.bookie.server, []
+        b.fill(0.6)
+
+        def write() -> None:
+            b.write_log()
+            if not server.bookie.read_only:
+                kept.append(b.ledger_ids[-2])
+            b.bookie.call(server.store.ledgers.delete(b.ledger_ids.pop()))
+            b.bookie.call(server.disk_checks.check())
+
+        while not server.bookie.read_only:
+            write()
+        b.collect()
+        eventually(lambda: {"BOOKIE_READONLY", "GC_BLOCKED"} <= b.problems().keys(), "the problem")
+
+        run_commands(b, b.run("health").out)
+
+        eventually(lambda: b.volume.used_bytes < 0.93 * DISK_BYTES and not server.bookie.read_only, "space")
+        count = len(kept)
+        write()
+        assert len(kept) == count + 1
+        eventually(lambda: not {"BOOKIE_READONLY", "GC_BLOCKED"} & b.problems().keys(), "the problem's end")
+        assert b.run(f"ledger verify {' '.join(map(str, kept))}").code == 0
+
+
+@pytest.mark.system
+def test_a_running_compaction_continues_at_the_reloaded_rate(bkctl: Bkctl, uri: str, tmp_path: Path) -> None:
+    with filling_bookie(bkctl, uri, tmp_path) as b:
+        garbage_at(0.1)(b, {"compactionRateByBytes": "1", "isThrottleByBytes": "true"})
+        assert b.run(f"gc run {ME} --major").code == 0
+        eventually(lambda: b.status.phase == "compacting", "the compaction")
+        assert b.run(f"bookie config set compactionRateByBytes=900000000 -c {b.conf}").code == 0
+        assert b.status.counters.compacted_logs == 0
+        assert b.run(f"bookie config reload {ME}").code == 0
+        eventually(lambda: b.status.counters.compacted_logs, "its end")
 
 
 def test_every_problem_about_space_has_a_case() -> None:

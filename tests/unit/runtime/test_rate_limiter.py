@@ -42,3 +42,16 @@ async def test_without_a_rate_nothing_waits(per_second: float | None) -> None:
     limiter = RateLimiter(per_second)
     assert await _finish_times(limiter.acquire, 1e9, 1e9) == [0, 0]
     assert await _finish_times(limiter.charge, 1e9, 1e9) == [0, 0]
+
+
+@pytest.mark.parametrize(("rate", "ends_s"), [(10, [19, 29]), (0.5, [190, 390]), (0, [10, 10])])
+async def test_a_new_rate_applies_to_the_rest_of_each_wait(rate: float, ends_s: list[float]) -> None:
+    limiter, loop = RateLimiter(1), asyncio.get_running_loop()
+    began_s = loop.time()
+
+    async def work() -> float:
+        await limiter.charge(100)
+        return loop.time() - began_s
+
+    loop.call_later(10, limiter.set_rate, rate)
+    assert list(await asyncio.gather(work(), work())) == pytest.approx(ends_s, abs=0.01)

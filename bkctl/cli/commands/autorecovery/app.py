@@ -26,7 +26,7 @@ from bkctl.cli.shared.status_rows import status_row
 from bkctl.cli.traits import Traits
 from bkctl.errors import NotFoundError, RefusedError
 from bkctl.operations.metadata import autorecovery as control
-from bkctl.runtime.log_format import configured_level, print_ready
+from bkctl.runtime.log_format import print_ready
 from bkctl.runtime.timestamps import iso_time
 
 if TYPE_CHECKING:
@@ -103,23 +103,28 @@ def start(local: Annotated[LocalBookie, OptionGroup("conf", "bookie_id", "settin
 
 
 async def _start(settings: "BookieSettings") -> None:
+    from bkctl.admin.reload_socket import serve_reloads
     from bkctl.autorecovery.event_reporter import reporting
     from bkctl.autorecovery.http import AutorecoveryHttpService
     from bkctl.autorecovery.service import process_bookie_id, run_autorecovery
+    from bkctl.server.reloader import Reloader
     from bkctl.server.sd_notify import notify_ready
 
     if not (global_options().quiet or global_options().verbose):
-        logging.getLogger("bkctl").setLevel(configured_level(logging.INFO))
+        logging.getLogger("bkctl").setLevel(settings.log_level.upper())
     name = process_bookie_id(settings)
     monitoring = AutorecoveryHttpService(settings, name)
+    reloader = Reloader(settings, "bkctl")
 
     async def tell(store: "MetadataStore") -> None:
         print_ready(name)
         notify_ready()
         async with reporting(store, monitoring.metrics.worker, name) as events:
+            reloader.report_to(events, name)
             await monitoring.serve(store, events)
 
-    await run_autorecovery(settings, name, monitoring.metrics, tell)
+    async with serve_reloads(reloader.reload):
+        await run_autorecovery(settings, name, monitoring.metrics, tell, reloader=reloader)
 
 
 @app.command("on")

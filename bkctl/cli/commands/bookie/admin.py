@@ -133,7 +133,7 @@ def log_level(
     conf: ConfFile = None,
     all_bookies: AllBookies = False,
 ) -> None:
-    """Change how much running bookies log, until they restart: `bkctl bookie log-level debug b1:3181`."""
+    """Change how much bookies log, until a reload or restart: `bkctl bookie log-level debug b1:3181`."""
 
     async def call(admin: "BookKeeperAdmin", bookie_id: BookieId) -> dict[str, Any]:
         return {"log_level": await admin.set_log_level(bookie_id, level.value)}
@@ -158,6 +158,7 @@ async def describe_running_bookie(store: "MetadataStore", bookie_id: BookieId) -
     """
     from bkctl.admin.rpc.client import connect
     from bkctl.monitoring.disk_use import decode_disks
+    from bkctl.operations.bookies.reload import decode_settings
 
     try:
         async with await connect(store.registration, bookie_id) as admin:
@@ -182,8 +183,8 @@ async def describe_running_bookie(store: "MetadataStore", bookie_id: BookieId) -
             "directories": [_directory(directory) for directory in description.directories],
             "disks": [asdict(disk) for disk in decode_disks(stats.gc)],
             "settings": [
-                {"key": setting.key, "value": setting.value, "origin": setting.origin}
-                for setting in description.settings
+                {"key": key, "value": value, "origin": origin}
+                for key, (value, origin) in decode_settings(description).items()
             ],
         },
     }

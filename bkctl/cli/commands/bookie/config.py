@@ -22,19 +22,22 @@ from bkctl.cli.shared.bookie_options import ConfFile
 from bkctl.cli.traits import Traits
 from bkctl.config import file as config_file
 from bkctl.config import upstream_keys
-from bkctl.config.bookie import SECRETS, BookieSettings, load_bookie_settings, settings_as_text
+from bkctl.config.bookie import SECRETS, SETTINGS, BookieSettings, load_bookie_settings, settings_as_text
+from bkctl.config.fields import AUTO, accepts_auto
+from bkctl.config.reload import RELOADABLE
 from bkctl.doctor.check import CheckState
 from bkctl.errors import BadInputError, BkctlError, NotFoundError
 from bkctl.formats import properties
 from bkctl.operations.bookies.configuration import replace_configuration
 from bkctl.operations.bookies.control import call_bookie
+from bkctl.operations.bookies.reload import decode_settings
 from bkctl.runtime import text as user_text
 
 if TYPE_CHECKING:
     from bkctl.admin.http.client import HttpAdminClient
     from bkctl.admin.rpc.client import AdminClient
 
-app = CommandGroup("Show, compare, check and change the settings of a bookie.")
+app = CommandGroup("Show, compare, check, change and reload the settings of a bookie.")
 
 _DEFAULT = "default"
 
@@ -79,7 +82,8 @@ def get(
     `bkctl bookie config get --bookie b1:3181 --filter origin!=default`
     `bkctl bookie config get journalSyncData -o wide`
 
-    `-o wide` also says what a setting does. Without a file or a bookie the defaults are shown.
+    `-o wide` also says what a setting does. Without a file or a bookie the defaults are shown. With the value
+    `auto`, the bookie adapts a setting to its disks or its memory.
     """
     from bkctl.cli.commands.bookie.setting_descriptions import setting_descriptions
 
@@ -121,7 +125,7 @@ def diff(
     `bkctl bookie config diff -c bk_server.conf`
     `bkctl bookie config diff --bookie b1:3181 --against b2:3181`
 
-    The first example shows what the next start of a bookie would change, the second one what a file sets.
+    The first example shows what a reload or a restart would change, and the second one what a file sets.
     Exit code 10: there are differences.
     """
     if (conf is None) == (bookie is None):
@@ -189,7 +193,8 @@ def set_(
     """Change settings in a file: `bkctl bookie config set diskCheckInterval=5000 -c bk_server.conf`.
 
     Comments and other lines stay as they are. The file is not changed if a bookie could no longer read it.
-    The bookie applies the new values at its next start.
+    KEY=auto turns the key's line into a comment, so that Apache BookKeeper can still read the file. A running
+    bookie applies the new values after `bkctl bookie config reload`, or for some keys after a restart.
 
     It asks for confirmation if a value may lose entries, or would keep a bookie with data from starting.
     """
@@ -209,7 +214,10 @@ def set_(
         ]
         if places:
             raise BadInputError(f"{key} is set in {places[0]}, which {conf} includes; name that file with -c")
-        text = properties.with_value(text, key, value)
+        if value.lower() == AUTO and key in SETTINGS and accepts_auto(SETTINGS[key]):
+            text = properties.without_key(text, key)
+        else:
+            text = properties.with_value(text, key, value)
     try:
         new = user_text.encode_as(text, data)
     except UnicodeEncodeError as error:
@@ -229,7 +237,13 @@ def set_(
         for key in wanted
     ]
     emit("SettingChangeList", rows, _CHANGE_COLUMNS)
-    note("a running bookie applies this at its next start")
+    if any(key in RELOADABLE for key in wanted):
+        note(f"to apply this to a running bookie, run 'bkctl bookie config reload -c {conf}'")
+    if others := [key for key in wanted if key not in RELOADABLE]:
+        note(f"a running bookie applies {', '.join(others)} at its next start")
+
+
+app.commands_of("bkctl.cli.commands.bookie.reload", "reload")
 
 
 def _dangers(wanted: dict[str, str], before: Stated) -> Iterator[str]:
@@ -281,7 +295,7 @@ def _settings_of(bookie: str) -> Stated:
     """
 
     async def ask(admin: "AdminClient") -> dict[str, Any]:
-        return {each.key: (each.value, each.origin) for each in (await admin.describe()).settings}
+        return decode_settings(await admin.describe())
 
     async def ask_java(java: "HttpAdminClient") -> dict[str, Any]:
         return {key: (value, "configuration") for key, value in (await java.settings()).items()}

@@ -110,6 +110,7 @@ def systemd(
         description="BookKeeper autorecovery",
         shares="\n# Bookies on this machine come first.\nCPUWeight=20\nIOWeight=20\n",
         command=f"{quote_word(program)} autorecovery start -c {quote_argument(conf)}{delay}",
+        reload=_reload_line(program),
         final_codes="2",
         user=user,
         **autorecovery.unit_lines(),
@@ -121,6 +122,7 @@ def systemd(
             description="BookKeeper health exporter",
             shares="",
             command=f"{quote_word(program)} exporter",
+            reload="",
             final_codes="2",
             user=user,
             **autorecovery.unit_lines(
@@ -208,10 +210,15 @@ def _bookie_unit(name: str, program: Path, conf: Path, options: str, user: str, 
         description="BookKeeper bookie",
         shares="",
         command=f"{quote_word(program)} bookie start -c {quote_argument(conf)}{options}",
+        reload=_reload_line(program),
         final_codes=f"{BookieExitCode.CONFIGURATION:d}",
         user=user,
         **paths.unit_lines(paths.mounts_variable),
     )
+
+
+def _reload_line(program: Path) -> str:
+    return f"\nExecReload={quote_word(program)} bookie config reload --pid $MAINPID"
 
 
 def _program() -> Path:

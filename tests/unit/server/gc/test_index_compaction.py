@@ -93,7 +93,7 @@ def test_the_interval_is_randomly_extended_to_at_most_twice_its_length(
 ) -> None:
     slept = []
 
-    async def sleep(seconds: float) -> None:
+    async def wait_for(_changed: asyncio.Event, seconds: float) -> None:
         slept.append(seconds)
         if len(slept) == 200:
             raise asyncio.CancelledError
@@ -104,7 +104,7 @@ def test_the_interval_is_randomly_extended_to_at_most_twice_its_length(
             await compaction.run()
         await compaction.close()
 
-    monkeypatch.setattr(asyncio, "sleep", sleep)
+    monkeypatch.setattr("bkctl.server.gc.index_compaction.wait_for", wait_for)
     monkeypatch.setattr(random, "random", iter([i / 200 for i in range(200)]).__next__)
     asyncio.run(run())
     assert (min(slept), max(slept)) == (100, 100 * (1 + 199 / 200))

@@ -16,7 +16,6 @@ from bkctl.formats.bookie_history import DELETED_NAME, GIVEN_AWAY_NAME
 from bkctl.formats.underreplication import lock_path
 from bkctl.metadata.api import ANY_VERSION
 from bkctl.metadata.drivers.memory import MemoryStore
-from bkctl.runtime import rate_limiter
 from bkctl.storage.fs import OsFs
 from bkctl.storage.gc.reserve import RESERVE_NAME
 from bkctl.types import LedgerId, LedgerMetadata, MetadataState
@@ -232,21 +231,15 @@ async def test_a_local_read_error_is_not_taken_for_a_corrupt_entry(tmp_path: Pat
         assert w.held() == {ledger_id}
 
 
-async def test_the_verification_is_rate_limited(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    slept: list[float] = []
-
-    class Clock:
-        get_running_loop = staticmethod(asyncio.get_running_loop)
-
-        @staticmethod
-        async def sleep(seconds: float) -> None:
-            slept.append(seconds)
-
-    monkeypatch.setattr(rate_limiter, "asyncio", Clock)
+async def test_the_verification_is_rate_limited(tmp_path: Path) -> None:
+    now_s = asyncio.get_running_loop().time
     async with world(tmp_path, **{"bkctl.integrityBytesPerSecond": "1024"}) as w:
         ledger_id = await w.written(described("a", last=299), 300)
+        began_s = now_s()
         await w.collect()
-        assert max(slept) == pytest.approx(sum(len(body(ledger_id, n)) for n in range(300)) / 1024)
+        assert now_s() - began_s == pytest.approx(
+            sum(len(body(ledger_id, n)) for n in range(300)) / 1024, abs=0.1
+        )
 
 
 async def test_a_ledger_that_another_process_has_locked_stays(tmp_path: Path) -> None:

@@ -1,0 +1,59 @@
+"""Reads and reloads the settings of a running bookie."""
+
+from typing import TYPE_CHECKING
+
+from bkctl.config.bookie import SETTINGS
+from bkctl.config.fields import AUTO, is_auto
+from bkctl.config.reload import RELOADABLE, ConfigReload, SettingChange
+from bkctl.errors import RefusedError
+from bkctl.formats.service_info import ADMIN_GRPC
+from bkctl.operations.bookies.control import call_own_bookie
+from bkctl.types import BookieId
+
+if TYPE_CHECKING:
+    from bkctl.admin.rpc.client import AdminClient
+    from bkctl.admin.v1 import admin_pb2 as pb
+    from bkctl.config.security import AccessSettings
+    from bkctl.metadata.store import MetadataStore
+
+__all__ = ["ConfigReload", "SettingChange", "decode_settings", "reload_config"]
+
+
+def decode_settings(description: "pb.Description") -> dict[str, tuple[str, str]]:
+    """Return the value and the origin of each of a bookie's settings."""
+
+    def is_automatic(each: "pb.Setting") -> bool:
+        if each.HasField("automatic"):
+            return each.automatic
+        # 0.6.0 does not report it, but adapts the pace of its garbage collector, unless a key is set.
+        is_adaptive = each.key in RELOADABLE and is_auto(SETTINGS[each.key].default)
+        return is_adaptive and each.origin == "default" and description.version.startswith("0.6.")
+
+    return {
+        each.key: (AUTO if is_automatic(each) else each.value, each.origin) for each in description.settings
+    }
+
+
+async def reload_config(
+    store: "MetadataStore", bookie_id: BookieId, access: "AccessSettings | None", *, dry_run: bool
+) -> ConfigReload:
+    async def call(admin: "AdminClient") -> ConfigReload:
+        try:
+            result = await admin.reload_config(dry_run=dry_run)
+        except RefusedError as error:
+            description = await admin.describe()
+            if any(each.HasField("automatic") for each in description.settings):
+                raise
+            raise RefusedError(
+                f"bookie {bookie_id} runs bkctl {description.version}, which reads its settings only when it"
+                " starts; restart it"
+            ) from error
+        changes = [SettingChange(c.key, c.before, c.value, c.state, c.origin) for c in result.changes]
+        return ConfigReload(result.file, changes, list(result.warnings))
+
+    if (await store.registration.service_info(bookie_id)).address_of(ADMIN_GRPC) is None:
+        raise RefusedError(
+            f"bookie {bookie_id} has no admin service: Apache BookKeeper needs a restart instead; for bkctl"
+            " with bkctl.adminEnabled=false, run 'bkctl bookie config reload --pid PID' on its machine"
+        )
+    return await call_own_bookie(store, bookie_id, call, access)
