@@ -18,6 +18,7 @@ from dataclasses import dataclass
 
 from bkctl.config.bookie import BookieSettings
 from bkctl.formats.disk_parts import Capacity
+from bkctl.formats.disk_reserve import resume_bytes
 from bkctl.server.disk_monitor import DirectoryReport, DirectoryRole, DiskSpace
 from bkctl.server.gc.policy import GcPolicy
 from bkctl.server.gc.pressure import Disk, disks_by_path, file_systems
@@ -174,4 +175,13 @@ def _room(
         size_bytes -= len(journals) * max(file_bytes, policy.journal_preallocate_bytes)
         if kept_bytes:  # until a checkpoint ends, its entries are stored twice
             kept_bytes = max(kept_bytes, disk.working_bytes)
+    if disk.is_full and not _resumes(settings, reports[0], garbage_bytes):
+        garbage_bytes = 0
     return _Room(size_bytes, kept_bytes, garbage_bytes, disk.is_full)
+
+
+def _resumes(settings: BookieSettings, report: DirectoryReport, freed_bytes: int) -> bool:
+    """Return whether freeing these bytes overcomes the margins that keep a full directory from flapping."""
+    free_bytes = report.usable_bytes + freed_bytes
+    is_held = 0 <= settings.disk_usage_low < 1 - free_bytes / report.total_bytes
+    return not is_held and free_bytes >= resume_bytes(report.reserve_bytes, report.total_bytes)

@@ -185,8 +185,7 @@ class DiskMonitor:
             if space.role is DirectoryRole.LEDGERS and space.path not in self._offline
         ]
         all_full = all((space.path, space.role) in self._full for space in ledgers)
-        total = {self._at_start[space.path]: space for space in ledgers}.values()
-        usage = 1 - sum(s.usable_bytes for s in total) / max(1, sum(s.total_bytes for s in total))
+        usage = self.ledger_space().usage
         hold = all_full and usage > self._low
         found = [self._classify(space, hold and space.role is DirectoryRole.LEDGERS) for space in measured]
         self._full = {(s.path, s.role) for s in found if s.state is DirectoryState.FULL}

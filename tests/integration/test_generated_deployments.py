@@ -129,6 +129,15 @@ CASES: list[tuple[str, dict[str, str], str, dict[str, str]]] = [
     ),
     (
         "BookieDiskFullInADay",
+        {
+            f"bkctl_capacity_usable_bytes{{{BOOKIE}}}": "15000-10x600",
+            f"bkctl_capacity_reclaimable_bytes{{{BOOKIE}}}": "100x600",
+        },
+        "9h",
+        {"job": "bookkeeper"},
+    ),
+    (
+        "BookieDiskFullInADay",
         {f'bkctl_directory_free_bytes{{path="/d",{BOOKIE}}}': "15000-10x600"},
         "9h",
         {"job": "bookkeeper", "path": "/d"},

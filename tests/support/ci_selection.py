@@ -46,6 +46,7 @@ LONG: Features = {
         "integration/test_full_cluster.py": [
             "test_a_blocked_recovery_names_the_full_disk_and_remedies_that_work[delete]"
         ],
+        "integration/test_promised_space.py": ["test_generated_layouts[1]"],
         "integration/test_small_volume.py": [],
         "integration/test_grown_write_cache.py": [],
     },

@@ -80,11 +80,17 @@ groups:
           summary: "A ledger directory of {{ $labels.instance }} is {{ $value | printf \"%.0f\" }} % full."
           next: bkctl cluster df
       - alert: BookieDiskFullInADay
-        expr: predict_linear(bkctl_directory_free_bytes[6h], 86400) < 0
+        # A read-only bookie has no usable space, so such a period would look like growth.
+        expr: >-
+          predict_linear(bkctl_directory_free_bytes[6h], 86400) < 0 or on (job, instance) (
+            predict_linear(bkctl_capacity_usable_bytes[6h], 86400)
+            + predict_linear(bkctl_capacity_reclaimable_bytes[6h], 86400) < 0
+            and min_over_time(bkctl_capacity_usable_bytes[6h]) > 0
+          )
         for: 1h
         labels: {severity: warning}
         annotations:
-          summary: At this rate the disk of {{ $labels.path }} of {{ $labels.instance }} will be full within a day.
+          summary: At this rate {{ with $labels.path }}the disk of {{ . }} of {{ end }}{{ $labels.instance }} will be full within a day.
           next: bkctl cluster df
       - alert: BookieJournalSlow
         expr: max by (instance) (bookie_journal_JOURNAL_SYNC{quantile="0.99",success="true"}) >= 1000
