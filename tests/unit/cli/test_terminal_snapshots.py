@@ -106,7 +106,7 @@ def test_bookies(check, bkctl, uri, monkeypatch):
     monkeypatch.setenv("BKCTL_METADATA_URI", uri)
     monkeypatch.setattr(OsFs, "usable_bytes", lambda fs, path: 300 << 30)
     monkeypatch.setattr(OsFs, "total_bytes", lambda fs, path: 500 << 30)
-    monkeypatch.setattr(disk_monitor, "_journal_bytes", lambda path: 2 << 30)
+    monkeypatch.setattr(disk_monitor, "_journal_bytes", lambda path: (2 << 30, 0))
     monkeypatch.setattr(space, "measure", lambda *_: space.FileBytes(index=3 << 30))
     with tempfile.TemporaryDirectory(prefix="bk", dir="/tmp") as root:  # a path of constant length
         bookie = ThreadedBookie(uri, Path(root), ledgerDirectories=f"{root}/1,{root}/2")
