@@ -13,7 +13,7 @@ import pytest
 ROOT = Path(__file__).parents[2]
 
 # Lower a number when its test asks for that, and never raise it.
-PRIVATE_PATCHES = 236
+PRIVATE_PATCHES = 233
 IMPORTS_IN_FUNCTIONS = 371
 
 _PRIVATE = re.compile(r"(?:^|\.)_(?!_\w+__\b)\w")

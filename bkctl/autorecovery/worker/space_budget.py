@@ -35,7 +35,7 @@ from bkctl.types import BookieId, LedgerId
 
 _READING_S = 1.0  # between the readings of a bookie that receives copies
 _VALID_S = 1.5 * _READING_S
-_SHORT_S = 3 * _READING_S  # a shorter lack of space may come from claims that are out of date
+SHORTAGE_S = 12.0  # a shorter one may come from outdated claims, or end with the bookie's next disk check
 _LAST_REPORT_S = 30.0  # how long it stands in for those that fail
 _SILENT_FACTOR = 10  # copies spend at most a tenth of their time waiting for a report that fails
 _COLLECTION_S = 120.0  # how long a copy waits for garbage collection to free the space of one batch
@@ -250,7 +250,7 @@ class SpaceBudget:
             if is_overdue := _now_s() > began_s + _COLLECTION_S:
                 target.uncollected_s = _now_s()
                 await self._read(target)
-            is_short = claim.short_since_s is not None and _now_s() > claim.short_since_s + _SHORT_S
+            is_short = claim.short_since_s is not None and _now_s() > claim.short_since_s + SHORTAGE_S
             if is_misplaced or is_overdue or is_short:
                 raise target.no_space(ledger_id, claim.left_bytes, claim.left_bytes)
             await asyncio.sleep(_POLL_S)

@@ -23,7 +23,7 @@ from bkctl.autorecovery.session_guard import SessionGuard
 from bkctl.autorecovery.worker.fragment_replicator import UnreadableEntriesError
 from bkctl.autorecovery.worker.ledger_replicator import LedgerReplicator
 from bkctl.autorecovery.worker.ranking import Ranking
-from bkctl.autorecovery.worker.space_budget import NoSpaceError, Shortage
+from bkctl.autorecovery.worker.space_budget import SHORTAGE_S, NoSpaceError, Shortage
 from bkctl.autorecovery.worker.stray_replicas import adopt_stray_replica
 from bkctl.errors import (
     BkctlError,
@@ -245,6 +245,8 @@ class Evacuation:
             if tries == _ATTEMPTS_MAX:
                 await self._identify_lost_entries(ledger_id, error)
                 settle(ledger_id, EvacuationOutcome.FAILED, error)
+            elif isinstance(error, NoSpaceError):
+                self._wait(ledger_id, SHORTAGE_S / (_ATTEMPTS_MAX - 1), str(error))
             else:
                 self._wait(ledger_id, _POLL_S * tries, str(error))
         else:
