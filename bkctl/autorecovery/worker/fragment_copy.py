@@ -1,4 +1,17 @@
-"""Copies the entries of one fragment to one bookie. It changes no metadata."""
+"""Copies the entries of one fragment to one bookie. It changes no metadata.
+
+A new bookie may have a *part* of the fragment from an interrupted copy, which is not written again.
+Invariants:
+
+1. An entry is skipped only if the target returns the same bytes as a source. A listed entry may be corrupt,
+   and one with a valid digest may belong to an earlier ledger with this id, even beside entries of the
+   current one.
+2. A bookie serves entries before it has synced them, but syncs the adds of a ledger in order. One entry is
+   therefore written before the comparison, so that no crash brings back an older version of a compared entry,
+   and again after it, for the adds of a killed process that were still in flight.
+
+The caller verifies afterwards that the target has not deleted any entries meanwhile.
+"""
 
 import asyncio
 from collections.abc import Callable
@@ -9,19 +22,16 @@ from bkctl.autorecovery.statistics import WorkerStatistics
 from bkctl.autorecovery.worker.space_budget import SendGuard, unlimited
 from bkctl.autorecovery.worker.throttle import ReplicationThrottle
 from bkctl.client.repair.entry_copier import EntryCopier, Salvage
-from bkctl.errors import (
-    BookKeeperError,
-)
+from bkctl.errors import BookKeeperError
 from bkctl.formats.entry_set import EntrySet
-from bkctl.replicas.fragments import (
-    LedgerFragment,
-)
+from bkctl.replicas.fragments import LedgerFragment
 from bkctl.replicas.sources import SegmentReader
 from bkctl.replicas.space import stored_bytes
 from bkctl.runtime.tasks import for_each
-from bkctl.types import BookieId, EntryId
+from bkctl.types import INVALID_ENTRY_ID, BookieId, EntryId
 
 _BATCHES_AT_ONCE = 8  # for one fragment
+_SYNCING_WRITES = 2  # skipping no more entries than this would save nothing
 _READS_MAX, _READ_AGAIN_S = 3, 1.0  # for an entry, while a source does not respond
 
 
@@ -51,18 +61,23 @@ class FragmentCopy:
         self._throttle = throttle
         self._guard = guard
         self._statistics = statistics
+        self._part_end = INVALID_ENTRY_ID  # entries up to this one are compared before they are written
 
     async def run(self, fragment: LedgerFragment, excused: EntrySet | None) -> EntrySet:
         """Sync the fragment's readable entries on the target, and return the unreadable ones.
 
-        With `excused`, ranges that cannot move because other entries have no source are not copied. Raises
-        TargetRejectedError, or ReadError if a source does not respond.
+        `excused` is None if the target is known to lack the entries. Otherwise, its part is skipped, and so
+        are ranges that cannot move because entries that are not excused have no source.
+
+        Raises TargetRejectedError, or ReadError if a source does not respond.
         """
         sources, entries = self._sources, fragment.entries
         unreadable = sources.unavailable(entries)
         if excused is not None:
             entries -= EntrySet.of_ranges(entries.step, (unreadable - excused).spans())
-        missing = iter(entries - unreadable) if unreadable else fragment.entry_ids()
+        readable = entries - unreadable
+        missing = iter(readable) if unreadable else fragment.entry_ids()
+        has_part = excused is not None and await self._begin_comparison(readable)
 
         async def copy_batch(batch: list[EntryId]) -> None:
             nonlocal unreadable
@@ -75,7 +90,34 @@ class FragmentCopy:
 
         batches = iter(lambda: list(islice(missing, sources.batch_entries)), [])  # their size adapts
         await for_each(copy_batch, batches, min(_BATCHES_AT_ONCE, entries.count // sources.batch_entries + 1))
+        if has_part:
+            await self._end_comparison(readable.first)
         return unreadable
+
+    async def _begin_comparison(self, entries: EntrySet) -> bool:
+        """Return whether the target may have some of the entries, and has synced them."""
+        if entries.count <= _SYNCING_WRITES:
+            return False
+        last = await self._copier.last_entry_id(self._target, self._sources.ledger_id)
+        if last < entries.first or not (await self._copy_some([entries.first])).found:
+            return False
+        self._part_end = last
+        return True
+
+    async def _end_comparison(self, entry_id: EntryId) -> None:
+        """Write one entry, so that the target has synced all that were skipped."""
+        self._part_end = INVALID_ENTRY_ID
+        if not (await self._copy_some([entry_id])).found:
+            raise self._sources.no_replica(entry_id)
+
+    async def _without_stored(self, found: dict[EntryId, bytes]) -> dict[EntryId, bytes]:
+        """Return the entries that the target does not have with these bytes."""
+        if self._part_end == INVALID_ENTRY_ID:
+            return found
+        compared = {entry_id: body for entry_id, body in found.items() if entry_id <= self._part_end}
+        sources = self._sources
+        stored = await self._copier.identical(self._target, sources.ledger_id, sources.digester, compared)
+        return {entry_id: body for entry_id, body in found.items() if entry_id not in stored}
 
     async def _copy_some(self, entry_ids: list[EntryId]) -> Salvage:
         """Copy some of the entries, or find them unreadable, including the first one. Raises as `run`."""
@@ -89,13 +131,13 @@ class FragmentCopy:
                 salvage = await self._statistics.measure_read(sources.read(entry_ids, failed))
                 if salvage is None:
                     continue
-                if salvage.found:
-                    await self._throttle.take(sum(map(len, salvage.found.values())))
+                if lacking := await self._without_stored(salvage.found):
+                    await self._throttle.take(sum(map(len, lacking.values())))
                     async with self._guard(
-                        stored_bytes(len(salvage.found), sum(map(len, salvage.found.values())))
+                        stored_bytes(len(lacking), sum(map(len, lacking.values())))
                     ):
                         batch.sent()
-                        await self._store(salvage.found, batch.stored)
+                        await self._store(lacking, batch.stored)
                 return salvage
         self._statistics.unreadable_entries += 1
         raise sources.no_replica(entry_ids[0], failed)

@@ -5,8 +5,10 @@ Source: upstream LedgerFragmentReplicator, which differs in that it packs each e
 
 import asyncio
 import logging
+from bisect import bisect_right
 from collections import Counter
 from collections.abc import Callable, Collection, Mapping, Sequence
+from contextlib import suppress
 from itertools import chain, filterfalse
 from typing import NamedTuple, cast
 
@@ -16,7 +18,13 @@ from bkctl.client.read.in_parts import Part, read_in_parts
 from bkctl.client.settings import ClientSettings
 from bkctl.client.transport.channel import BookieChannel
 from bkctl.client.transport.pool import BookiePool
-from bkctl.errors import BookKeeperError, DataUnknownError, DigestMatchError, ReadError, RequestTimeoutError
+from bkctl.errors import (
+    BookKeeperError,
+    DataUnknownError,
+    DigestMatchError,
+    ReadError,
+    RequestTimeoutError,
+)
 from bkctl.formats.entry import Digester, read_header
 from bkctl.formats.frame import LENGTH_BYTES
 from bkctl.formats.request_v2 import ADD_ENTRY, ADD_PREFIX, RECOVERY_ADD, VERSION, pack_header
@@ -24,7 +32,7 @@ from bkctl.quorum.lac import NEGATIVE
 from bkctl.quorum.reads import ids_on, write_sets
 from bkctl.quorum.schedule import RoundRobinSchedule
 from bkctl.runtime import running_time
-from bkctl.types import BookieId, BookieIndex, EntryId, LedgerId
+from bkctl.types import INVALID_ENTRY_ID, BookieId, BookieIndex, EntryId, LedgerId
 
 BATCH_ENTRIES_MAX = 1_000
 BATCH_BYTES = 1 << 20  # a batch ends with the read that reaches this size
@@ -159,6 +167,28 @@ class EntryCopier:
             log.info("replicas of ledger %d: %s", ledger_id, error)
             failed.add(bookie_id)
             return {}
+
+    async def last_entry_id(self, bookie_id: BookieId, ledger_id: LedgerId) -> EntryId:
+        """Return the unverified id of a bookie's last entry, or -1 if it returns none."""
+        try:
+            async with running_time.timeout(self._settings.read_timeout_ms / 1000):  # including the connect
+                body = await self._pool.channel(bookie_id, replication=True).read_last(ledger_id)
+            return EntryId(read_header(body).entry_id)
+        except (BookKeeperError, TimeoutError):
+            return INVALID_ENTRY_ID
+
+    async def identical(
+        self, bookie_id: BookieId, ledger_id: LedgerId, digester: Digester, bodies: Mapping[EntryId, bytes]
+    ) -> set[EntryId]:
+        """Return the entries that a bookie has with the same bytes, up to a failure or a long gap."""
+        same: set[EntryId] = set()
+        entry_ids = sorted(bodies)
+        with suppress(BookKeeperError):
+            reads = _SourceRead(self._pool.channel(bookie_id, replication=True), ledger_id, digester)
+            while entry_ids and (found := await reads.read(entry_ids)):
+                same.update(entry_id for entry_id, body in found.items() if body == bodies[entry_id])
+                entry_ids = entry_ids[bisect_right(entry_ids, max(found)) :]
+        return same
 
     async def store(
         self,
