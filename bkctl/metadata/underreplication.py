@@ -244,6 +244,11 @@ class Underreplication:
         """Return the ledgers whose replication lock is held."""
         return set(_ledger_ids(await self._tree.child_names(f"{self._base}/locks")))
 
+    async def lock_changes(self) -> int:
+        """Return a number that changes whenever a replication lock does, except in a flat store."""
+        stat = await self._tree.exists(f"{self._base}/locks")
+        return 0 if stat is None else max(0, stat.child_version)
+
     async def locks(self) -> list[ReplicationLock]:
         """Return all replication locks with their holders."""
         ledger_ids = sorted(await self.locked())

@@ -133,9 +133,7 @@ class FragmentCopy:
                     continue
                 if lacking := await self._without_stored(salvage.found):
                     await self._throttle.take(sum(map(len, lacking.values())))
-                    async with self._guard(
-                        stored_bytes(len(lacking), sum(map(len, lacking.values())))
-                    ):
+                    async with self._guard(stored_bytes(len(lacking), sum(map(len, lacking.values())))):
                         batch.sent()
                         await self._store(lacking, batch.stored)
                 return salvage

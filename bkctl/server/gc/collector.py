@@ -6,6 +6,7 @@ These kinds of work run concurrently, so that nothing urgent waits behind thrott
   delete its dead entry logs (`ledger_deletion`, `sweeper`).
 - The deletion of these ledgers at the end of their grace period (`grace_keeper`).
 - The search for moved replicas, which verifies their entries on other bookies.
+- The poll for interrupted copies, whose parts count as moved replicas (`copy_watch`).
 - The compactions of each directory (`worker`).
 
 A failed step is logged and retried; it never stops the bookie. A directory is skipped as soon as it goes
@@ -24,6 +25,7 @@ from functools import partial
 from pathlib import Path
 
 from bkctl.config.bookie import BookieSettings
+from bkctl.errors import BkctlError
 from bkctl.formats.entry_log import file_name
 from bkctl.formats.pause_reasons import DISK_FULL
 from bkctl.runtime.backoff import Backoff
@@ -44,7 +46,7 @@ from bkctl.server.gc.policy import CompactionType, GcPolicy
 from bkctl.server.gc.pressure import Disk, disks_by_path
 from bkctl.server.gc.remedy import describe_remedy
 from bkctl.server.gc.schedule import Schedule, now_s
-from bkctl.server.gc.searches import Scope, Searches
+from bkctl.server.gc.searches import Scope, SearchBackoff, Searches
 from bkctl.server.gc.space import DirectorySpace, disk_uses, reclaimable_bytes
 from bkctl.server.gc.status import GcCounters, GcPhase, GcStatus
 from bkctl.server.gc.survey import Survey
@@ -61,6 +63,7 @@ log = logging.getLogger(__name__)
 
 _RETRY_S = 5.0  # first retry delay after a metadata store failure or a full disk; doubles each time
 _SLOW_SEARCH_S = 1.0
+_COPIES_POLL_S = 60.0  # at least, because collections can follow each other within a second
 _LEDGERS = "ledgers"  # the subject of the errors that concern no single directory
 
 
@@ -123,6 +126,8 @@ class GarbageCollector:
         self._removals = bookie.removals
         self._grace = GraceKeeper(self._shared, self._workers, self._delete_expired, self._hand_off_expired)
         self._deleted, self._moved = Searches(), Searches()
+        self._moved_backoff = SearchBackoff()
+        self._copy_polls, self._poll_copies_at_s = Job(spawn, self._poll_copies), -math.inf
         self._reports: Sequence[DirectoryReport] = ()
         self._disks: Mapping[str, Disk] = {}
         self._reclaimable: Sequence[int] | None = None
@@ -282,6 +287,12 @@ class GarbageCollector:
         self._start_sweeps()
         if not self._moved_searches.is_running and self._is_moved_search_due():
             self._moved_searches.start()
+        if (
+            self.policy.moved_interval_s > 0
+            and not self._copy_polls.is_running
+            and now_s() >= self._poll_copies_at_s
+        ):
+            self._copy_polls.start()
         self._count_run()
 
     def _pressed_disks(self) -> list[Disk]:
@@ -300,13 +311,13 @@ class GarbageCollector:
     def _scheduled_moved_scope(self) -> Scope:
         took_s = self._shared.ledgers.moved_search_s
         since_s = now_s() - min(schedule.moved_replicas_s for schedule in self._schedules)
-        is_due = since_s >= planner.moved_interval_s(self.policy, self._pressed_disks(), took_s)
+        backoff = self._moved_backoff.factor
+        is_due = since_s >= planner.moved_interval_s(self.policy, self._pressed_disks(), took_s, backoff)
         return Scope.EXPIRED if is_due else Scope.NONE
 
     def _is_moved_search_due(self) -> bool:
-        took_s = self._shared.ledgers.moved_search_s
-        interval_s = planner.moved_search_interval_s(self._pressed_disks(), took_s)
-        return self._moved.is_due(self._scheduled_moved_scope(), interval_s, now_s())
+        has_pressure = any(disk.pressure for disk in self._pressed_disks())
+        return self._moved.is_due(self._scheduled_moved_scope(), needs_report=has_pressure)
 
     def _retry_soon(self) -> None:
         if self._retry_at_s == math.inf:
@@ -329,7 +340,7 @@ class GarbageCollector:
             self._retries.reset()
         self._retry_at_s = math.inf
         self._has_deletions = await self._attempt_deletion(delete) or bool(self._removals.deleted)
-        self._deleted.end(now_s())
+        self._deleted.end()
         self._search_took_s = now_s() - began_s
         for schedule in self._schedules:
             schedule.collection_s = now_s()
@@ -356,13 +367,27 @@ class GarbageCollector:
         if not shared.garbage.is_paused:
             self._start_sweeps()
 
+    async def _poll_copies(self) -> None:
+        try:
+            copies = await self._shared.ledgers.follow_copies()
+        except (BkctlError, OSError) as error:  # the collections report these
+            log.debug("cannot read the unfinished copies: %s", error)
+            return
+        self._poll_copies_at_s = now_s() + _COPIES_POLL_S
+        if copies.has_moves:
+            self._moved_backoff.note_moves()
+        if copies.interrupted:
+            self._grace.note_search()
+
     async def _search_moved(self) -> None:
         """Delete the moved replicas, or only find them for the status if a setting keeps them."""
         shared, scope = self._shared, self._moved.begin(self._scheduled_moved_scope())
         deletes = scope is not Scope.NONE
+        self._moved_backoff.begin()
         delete = partial(shared.ledgers.delete_moved, ends_grace=scope is Scope.ALL)
         if not await shared.attempts.run(_LEDGERS, "moved", delete if deletes else shared.ledgers.find_moved):
-            self._moved.end(now_s())
+            self._moved.end()
+            self._moved_backoff.end(has_found=bool(shared.ledgers.moved))
             for schedule in self._schedules if deletes else ():
                 schedule.moved_replicas_s = now_s()
         self._grace.note_search()

@@ -13,6 +13,7 @@ from numpy.typing import NDArray
 from bkctl.errors import BkctlError
 from bkctl.runtime.text import count_of
 from bkctl.server.bookie import Bookie
+from bkctl.server.gc.copy_watch import Copies
 from bkctl.server.gc.ledgers import GarbageLedgerFinder
 from bkctl.server.gc.policy import GcPolicy
 from bkctl.server.gc.removals import Removal
@@ -108,6 +109,22 @@ class LedgerDeletion:
         lengths = await self._garbage.find_moved(await self._local_ledgers(), starts_periods=starts_periods)
         self.moved, self.moved_search_s = lengths.keys(), now_s() - began_s
         return lengths
+
+    async def follow_copies(self) -> Copies:
+        """Treat the parts of interrupted copies as moved replicas, without a search of all ledgers.
+
+        A copy may continue during the grace period, which begins again after its next interruption.
+        """
+        async with self._handing_off:  # so that no replication lock is this bookie's
+            copies = await self._garbage.copies.poll()
+            for ledger_id in copies.running:
+                self._removals.moved.cancel(ledger_id)
+            if copies.interrupted:
+                parts = await self._garbage.find_moved(
+                    np.array(copies.interrupted, np.int64), starts_periods=True
+                )
+                self._unverified = np.union1d(self._unverified, np.fromiter(parts, np.int64))
+            return copies
 
     async def _run_deletion(self, delete: Callable[[], Awaitable[int]]) -> None:
         async with self._deleting:

@@ -49,6 +49,7 @@ from bkctl.metadata.flat_store import create_missing_parents
 from bkctl.metadata.recreation import recreation_counts
 from bkctl.runtime.rate_limiter import RateLimiter
 from bkctl.server.gc.clearance import ClearanceCheck
+from bkctl.server.gc.copy_watch import CopyWatch
 from bkctl.server.gc.removals import Removal, Removals
 from bkctl.server.gc.replica_check import ListingPeers, ReplicaCheck, held_entries
 from bkctl.server.gc.schedule import now_s
@@ -143,6 +144,7 @@ class GarbageLedgerFinder:
         self._storage = storage
         self._peers = peers
         self._removals = removals
+        self.copies = CopyWatch(self._store, self._bookie_id, lambda each: storage.ledger(each) is not None)
         self.moved_obstacle = ""
         self.is_paused = False
         self._rate = rate
@@ -363,8 +365,10 @@ class GarbageLedgerFinder:
                 found = await self._elsewhere(ledger_id)
                 if found is None or not self._has_move_expired(ledger_id, found.version, grace_s):
                     continue
-                obstacle = await self._cut_off_entries(ledger_id, found.value)
-                if obstacle := obstacle or await check.obstacle(ledger_id, found.value):
+                obstacle = await self._cut_off_entries(ledger_id, found.value) or await check.obstacle(
+                    ledger_id, found.value, is_unfinished=await self.copies.is_unfinished(ledger_id)
+                )
+                if obstacle:
                     obstacles[ledger_id] = obstacle
                 elif await self._is_unchanged(ledger_id, found):
                     verified[ledger_id] = found

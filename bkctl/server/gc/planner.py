@@ -6,7 +6,7 @@ Cheap space comes first:
 |---|---|---|
 | Journal backups | beyond journalMaxBackups | deleted before it begins |
 | Deleted ledgers and dead entry logs | every gcWaitTime | more often, and as the headroom is used up |
-| Moved replicas | every gcOverreplicatedLedgerWaitTime | more often |
+| Moved replicas | every gcOverreplicatedLedgerWaitTime | more often, while the searches find some |
 | Sparse entry logs | on the schedules of both kinds, yielding to clients | at once, denser ones, and faster |
 
 A compaction takes the logs with the lowest live share, because they free the most for each byte copied. It
@@ -98,19 +98,15 @@ def collection_interval_s(
     return interval_s
 
 
-def moved_interval_s(policy: GcPolicy, disks: Collection[Disk], took_s: float) -> float:
-    """Return the interval between the deletions of moved replicas, whose last search lasted `took_s`."""
+def moved_interval_s(policy: GcPolicy, disks: Collection[Disk], took_s: float, backoff: int = 1) -> float:
+    """Return the interval between the searches for moved replicas, the last of which lasted `took_s`."""
     if policy.moved_interval_s <= 0:
         return math.inf
-    if policy.is_moved_interval_fixed:
-        return policy.moved_interval_s
-    return min(policy.moved_interval_s, moved_search_interval_s(disks, took_s))
-
-
-def moved_search_interval_s(disks: Collection[Disk], took_s: float) -> float:
-    """Return how often a filling disk is searched for moved replicas, even if a setting keeps them."""
     pressure = max((disk.pressure for disk in disks), default=0)
-    return max(_between(_MOVED_INTERVAL_S, pressure), _IDLE_FACTOR * took_s) if pressure else math.inf
+    if policy.is_moved_interval_fixed or not pressure:
+        return policy.moved_interval_s
+    early_s = max(_between(_MOVED_INTERVAL_S, pressure), _IDLE_FACTOR * took_s)
+    return min(policy.moved_interval_s, backoff * early_s)
 
 
 def _overrides_intervals(policy: GcPolicy, disk: Disk) -> bool:

@@ -5,6 +5,10 @@ one of them may have lost or corrupted a replica. So every entry that this booki
 bookie of its write set, and its digest is checked. Entry lists only serve to find a missing replica early,
 because a listed entry may be corrupt, and because some Apache BookKeeper bookies provide no lists.
 
+The *part* that an unfinished copy has left never counted as a replica, and the ensemble usually still names a
+lost bookie. One intact replica of each of its entries therefore suffices. Without a record of the copy, as
+with Apache BookKeeper's workers, a part is recognized by lacking the end of its segment.
+
 An entry that this bookie does not hold intact never prevents the deletion, since keeping the ledger would not
 save it.
 
@@ -12,7 +16,7 @@ Source: none. Upstream trusts the metadata.
 """
 
 import asyncio
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from typing import Protocol
 
 import numpy as np
@@ -23,6 +27,7 @@ from bkctl.errors import (
     CorruptDataError,
     DataUnknownError,
     DigestMatchError,
+    NoSuchEntryError,
     NoSuchLedgerError,
 )
 from bkctl.formats.availability import Availability
@@ -36,7 +41,7 @@ from bkctl.storage.device.turns import take_turn
 from bkctl.storage.directory_storage import NotLoadedError
 from bkctl.storage.ledger_storage import LedgerStorage
 from bkctl.storage.pools import Cancel, run_in
-from bkctl.types import BookieId, BookieIndex, EntryId, LedgerId, LedgerMetadata
+from bkctl.types import BookieId, BookieIndex, EntryId, LedgerId, LedgerMetadata, Segment
 
 _BATCH_ENTRIES = 1_000
 
@@ -61,28 +66,45 @@ class ReplicaCheck:
         self._failed: set[BookieId] = set()
         self._without_lists: set[BookieId] = set()
 
-    async def obstacle(self, ledger_id: LedgerId, metadata: LedgerMetadata) -> str:
-        """Return why the local replica is still needed, or "" if it may be deleted."""
+    async def obstacle(self, ledger_id: LedgerId, metadata: LedgerMetadata, *, is_unfinished: bool) -> str:
+        """Return why the local entries are still needed, or "" if they may be deleted.
+
+        `is_unfinished` is whether they are known to come from a copy that was not finished.
+        """
         try:
             async with take_turn(self._storage.directory_for(ledger_id).io, IoClass.REPAIR):
                 held = await held_entries(self._storage, ledger_id)
-            lists: dict[BookieId, Availability | None] = {}
-            for _, bookie_id, entry_ids in _fragments(metadata, held):
-                if bookie_id not in lists:
-                    lists[bookie_id] = await self._list(bookie_id, ledger_id)
-                if (listed := lists[bookie_id]) is None:
-                    continue
-                for batch in _batches(entry_ids):
-                    for entry_id in batch:
-                        if entry_id not in listed and await self._is_intact(ledger_id, entry_id, metadata):
-                            return f"{bookie_id} does not have entry {entry_id}"
-                    await asyncio.sleep(0)
-            for index, bookie_id, entry_ids in _fragments(metadata, held):
-                for batch in _batches(entry_ids):
-                    await self._read(ledger_id, metadata, index, bookie_id, batch)
+            replicas = [held[:0]]
+            for segment, end, inside in _segments(metadata, held):
+                if is_unfinished or _ends_early(metadata, int(inside[-1]), end):
+                    sources = {BookieIndex(index): each for index, each in enumerate(segment.ensemble)}
+                    for batch in _batches(inside):
+                        await self._read(ledger_id, metadata, sources, batch)
+                else:
+                    replicas.append(inside)
+            await self._require_all_replicas(ledger_id, metadata, np.concatenate(replicas))
         except (BkctlError, OSError) as error:
             return str(error)
         return ""
+
+    async def _require_all_replicas(
+        self, ledger_id: LedgerId, metadata: LedgerMetadata, held: NDArray[np.int64]
+    ) -> None:
+        """Read the entries from all bookies of their write sets. Raises as `_read`."""
+        lists: dict[BookieId, Availability | None] = {}
+        for _, bookie_id, entry_ids in _fragments(metadata, held):
+            if bookie_id not in lists:
+                lists[bookie_id] = await self._list(bookie_id, ledger_id)
+            if (listed := lists[bookie_id]) is None:
+                continue
+            for batch in _batches(entry_ids):
+                for entry_id in batch:
+                    if entry_id not in listed and await self._is_intact(ledger_id, entry_id, metadata):
+                        raise NoSuchEntryError(f"{bookie_id} does not have entry {entry_id}")
+                await asyncio.sleep(0)
+        for index, bookie_id, entry_ids in _fragments(metadata, held):
+            for batch in _batches(entry_ids):
+                await self._read(ledger_id, metadata, {index: bookie_id}, batch)
 
     async def missing_replica(self, ledger_id: LedgerId, metadata: LedgerMetadata, own_id: BookieId) -> str:
         """Describe a missing replica that an unindexed record on this bookie might replace, or return ""."""
@@ -94,7 +116,7 @@ class ReplicaCheck:
                         batch = np.setdiff1d(batch, entry_ids, assume_unique=True)
                 for index, bookie_id, entry_ids in _fragments(metadata, batch):
                     await self._read(
-                        ledger_id, metadata, index, bookie_id, entry_ids.tolist(), all_needed=True
+                        ledger_id, metadata, {index: bookie_id}, entry_ids.tolist(), all_needed=True
                     )
         except (BkctlError, OSError) as error:
             return str(error)
@@ -114,7 +136,7 @@ class ReplicaCheck:
                         unlisted -= {i for i in unlisted.intersection(entry_ids.tolist()) if i in listed}
                 for index, bookie_id, entry_ids in _fragments(metadata, np.array(sorted(unlisted), np.int64)):
                     await self._read(
-                        ledger_id, metadata, index, bookie_id, entry_ids.tolist(), all_needed=True
+                        ledger_id, metadata, {index: bookie_id}, entry_ids.tolist(), all_needed=True
                     )
                 await asyncio.sleep(0)
         except BkctlError as error:
@@ -156,13 +178,12 @@ class ReplicaCheck:
         self,
         ledger_id: LedgerId,
         metadata: LedgerMetadata,
-        index: BookieIndex,
-        bookie_id: BookieId,
+        sources: Mapping[BookieIndex, BookieId],
         entry_ids: list[EntryId],
         *,
         all_needed: bool = False,
     ) -> None:
-        """Read the entries from one bookie. Raises BkctlError if it has no valid replica of a needed one.
+        """Read each entry from one of `sources`. Raises BkctlError if a needed one has no valid replica.
 
         By default, only the entries that are intact on this bookie are needed.
         """
@@ -170,12 +191,12 @@ class ReplicaCheck:
         while entry_ids:
             try:
                 found = await self._peers.read(
-                    ledger_id, digester, schedule, {index: bookie_id}, entry_ids, self._failed
+                    ledger_id, digester, schedule, sources, entry_ids, self._failed
                 )
             except BkctlError:
                 if (
                     all_needed
-                    or bookie_id in self._failed
+                    or self._failed.issuperset(sources.values())
                     or await self._is_intact(ledger_id, entry_ids[0], metadata)
                 ):
                     raise
@@ -207,12 +228,25 @@ async def held_entries(storage: LedgerStorage, ledger_id: LedgerId) -> NDArray[n
     return await run_in(directory.read_pool, directory.load_entry_ids, ledger_id, on_cancel=Cancel.ABANDON)
 
 
+def _segments(
+    metadata: LedgerMetadata, held: NDArray[np.int64]
+) -> Iterator[tuple[Segment, int, NDArray[np.int64]]]:
+    """Yield each segment that has entries of `held`, with the id after its last entry, and those entries."""
+    for segment, end in metadata.finished_segments():
+        if (inside := held[held.searchsorted(segment.first_entry_id) : held.searchsorted(end)]).size:
+            yield segment, end, inside
+
+
+def _ends_early(metadata: LedgerMetadata, last_entry_id: int, end: int) -> bool:
+    """Return whether every ensemble position has a later entry in a segment that ends before `end`."""
+    return end - 1 - last_entry_id > metadata.ensemble_size - metadata.write_quorum_size
+
+
 def _fragments(
     metadata: LedgerMetadata, held: NDArray[np.int64]
 ) -> Iterator[tuple[BookieIndex, BookieId, NDArray[np.int64]]]:
     """Yield each ensemble position of each segment with the entries of `held` that belong there, if any."""
-    for segment, end in metadata.finished_segments():
-        inside = held[held.searchsorted(segment.first_entry_id) : held.searchsorted(end)]
+    for segment, _, inside in _segments(metadata, held):
         for index, bookie_id in enumerate(segment.ensemble):
             entry_ids = inside[(index - inside) % metadata.ensemble_size < metadata.write_quorum_size]
             if entry_ids.size:

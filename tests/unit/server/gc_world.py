@@ -14,6 +14,7 @@ from bkctl.formats.pb import wire_pb2 as pb
 from bkctl.metadata.drivers.memory import MemoryStore
 from bkctl.metadata.generations import Generations
 from bkctl.metadata.store import MetadataStore
+from bkctl.quorum.schedule import RoundRobinSchedule
 from bkctl.server.lifecycle import BookieServer
 from bkctl.types import BookieId, DigestType, EntryId, LedgerId, LedgerMetadata, MetadataState, Segment
 from tests.support.embedded_bookie import KEY, Wire, metadata_store, running_bookie
@@ -71,26 +72,30 @@ class OtherBookies:
         self,
         ledger_id: LedgerId,
         digester: Digester,
-        schedule: object,
+        schedule: RoundRobinSchedule,
         sources: Mapping[Any, BookieId],
         entry_ids: Sequence[EntryId],
         failed: set[BookieId],
     ) -> dict[EntryId, bytes]:
         """Like a real bookie's client, it returns only some of the entries."""
-        bookie_id = next(iter(sources.values()))
         if self.during_read is not None:
             action, self.during_read = self.during_read, None
             await action()
-        if bookie_id not in failed:
+        bad, found = self.missing | self.corrupt, set()
+        for index, bookie_id in sources.items():
+            wanted = [n for n in entry_ids[:400] if n not in found and index in schedule.write_set(n)]
+            if not wanted or bookie_id in failed:
+                continue
             self.requests.append(bookie_id)
-        if bookie_id in self.down:
-            failed.add(bookie_id)
-        bad = self.missing | self.corrupt
-        if bookie_id in failed | self.empty or (bookie_id, entry_ids[0]) in bad:
-            raise ReadError(f"no valid replica of entry {entry_ids[0]} on {bookie_id}")
-        found = [entry_id for entry_id in entry_ids[:400] if (bookie_id, entry_id) not in bad]
-        self.entries_read += [(bookie_id, entry_id) for entry_id in found]
-        return {entry_id: body(ledger_id, entry_id) for entry_id in found}
+            if bookie_id in self.down:
+                failed.add(bookie_id)
+            elif bookie_id not in self.empty and (bookie_id, wanted[0]) not in bad:
+                read = [entry_id for entry_id in wanted if (bookie_id, entry_id) not in bad]
+                self.entries_read += [(bookie_id, entry_id) for entry_id in read]
+                found.update(read)
+        if entry_ids[0] not in found:
+            raise ReadError(f"no valid replica of entry {entry_ids[0]} on {', '.join(sources.values())}")
+        return {entry_id: body(ledger_id, entry_id) for entry_id in sorted(found)}
 
     async def recover(self, ledger_id: LedgerId, metadata: object) -> LedgerMetadata:
         raise LedgerRecoveryError("the other bookies do not respond")

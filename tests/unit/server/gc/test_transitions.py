@@ -197,7 +197,7 @@ def test_each_request_is_served_by_a_later_round_and_all_work_ends():
 def test_only_the_first_search_after_a_request_ends_grace_periods():
     chance, searches = random.Random(0), Searches()
     is_requested = is_owed = is_running = False
-    for now_s in range(1000):
+    for _ in range(1000):
         match chance.choice(("request", "interrupt", "begin", "begin", "end", "fail")):
             case "request":
                 searches.requested, is_requested = Scope.ALL, True
@@ -208,8 +208,8 @@ def test_only_the_first_search_after_a_request_ends_grace_periods():
                 assert scope is (Scope.ALL if is_requested else Scope.EXPIRED if is_owed else scheduled)
                 is_requested, is_running = False, True
             case "end" if is_running:
-                searches.end(now_s)
+                searches.end()
                 is_owed = is_running = False
             case "fail":
                 is_running = False
-        assert searches.is_due(Scope.NONE, 1000, now_s) == (is_owed or not searches.has_run)
+        assert searches.is_due(Scope.NONE, needs_report=True) == (is_owed or not searches.has_run)
