@@ -31,7 +31,7 @@ from bkctl.runtime.tasks import for_each
 from bkctl.types import INVALID_ENTRY_ID, BookieId, EntryId
 
 _BATCHES_AT_ONCE = 8  # for one fragment
-_SYNCING_WRITES = 2  # skipping no more entries than this would save nothing
+SYNCING_WRITES = 2  # skipping no more entries than this would save nothing
 _READS_MAX, _READ_AGAIN_S = 3, 1.0  # for an entry, while a source does not respond
 
 
@@ -96,7 +96,7 @@ class FragmentCopy:
 
     async def _begin_comparison(self, entries: EntrySet) -> bool:
         """Return whether the target may have some of the entries, and has synced them."""
-        if entries.count <= _SYNCING_WRITES:
+        if entries.count <= SYNCING_WRITES:
             return False
         last = await self._copier.last_entry_id(self._target, self._sources.ledger_id)
         if last < entries.first or not (await self._copy_some([entries.first])).found:

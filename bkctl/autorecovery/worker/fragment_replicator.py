@@ -30,7 +30,7 @@ from typing import NamedTuple
 from bkctl.autorecovery.auditor.bookie_check import BookieCheck
 from bkctl.autorecovery.statistics import WorkerStatistics
 from bkctl.autorecovery.worker.copy_size import SMALL_COPY_BYTES, measure_copy
-from bkctl.autorecovery.worker.fragment_copy import FragmentCopy, TargetRejectedError
+from bkctl.autorecovery.worker.fragment_copy import SYNCING_WRITES, FragmentCopy, TargetRejectedError
 from bkctl.autorecovery.worker.space_budget import NoSpaceError, SendGuard, Shortage, SpaceBudget, unlimited
 from bkctl.autorecovery.worker.throttle import ReplicationThrottle
 from bkctl.client.bookkeeper import BookKeeper
@@ -403,9 +403,9 @@ class FragmentReplicator:
         for target in await self._records.targets(ledger_id, copy.position) if copy.is_recorded else ():
             if target in await self._client.chooser.writable():
                 with suppress(BookKeeperError):
-                    copy.remainders[target] = await measure(
-                        fragment.stripe.entries(await find_missing(target))
-                    )
+                    lacking_bytes = await measure(fragment.stripe.entries(await find_missing(target)))
+                    syncing_bytes = SYNCING_WRITES * copy.size_bytes // fragment.entries.count
+                    copy.remainders[target] = min(copy.size_bytes, lacking_bytes + syncing_bytes)
         return copy
 
     async def _copy_to_another(
