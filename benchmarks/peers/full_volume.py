@@ -7,6 +7,9 @@ an empty volume, and writes `--volumes` times its size with `tests.support.reten
 *sustained* if no add fails, the bookie never becomes read-only, the load keeps 95 % of its rate, and all live
 entries are read back. A bisection tries three of the shares from 50 % to 85 %.
 
+`--file-system ext4` uses a loop device instead, with the defaults of mkfs.ext4 and an image in the directory.
+The shares then refer to the size of that device.
+
 "Rewritten" is the size of all entry logs that existed, less the added entries, for each byte added. "Written"
 is everything that the bookie's processes passed to a write call, which includes the journal and the index.
 """
@@ -15,6 +18,7 @@ import argparse
 import asyncio
 import contextlib
 import os
+import subprocess
 import tempfile
 import time
 from collections.abc import Iterator
@@ -27,7 +31,7 @@ from benchmarks.peers.cells import JAVA_SETTINGS
 from benchmarks.peers.worlds import DefaultJavaBookie, registered
 from bkctl.client.bookkeeper import BookKeeper
 from bkctl.errors import BkctlError
-from tests.integration.small_disk import mounted
+from tests.integration.small_disk import mounted, unmount
 from tests.interop.apache import Apache, resolve
 from tests.support.bookie_process import BookieProcess, bkctl, index_processes
 from tests.support.polling import eventually
@@ -91,12 +95,31 @@ class Step:
 
 
 @contextlib.contextmanager
-def bookie_on_volume(contender: str, apache: Apache, uri: str, home: Path, volume_mib: int) -> Iterator[int]:
+def mounted_ext4(where: Path, size_mib: int) -> Iterator[None]:
+    """Mount a new ext4 file system, whose loop device is released with the mount."""
+    where.mkdir()
+    with tempfile.NamedTemporaryFile(dir=where.parent) as image:
+        image.truncate(size_mib * MIB)
+        subprocess.run(["mkfs.ext4", "-q", image.name], check=True)
+        subprocess.run(["mount", "-o", "loop", image.name, str(where)], check=True)
+        try:
+            yield
+        finally:
+            unmount(where)
+
+
+FILE_SYSTEMS = {"tmpfs": mounted, "ext4": mounted_ext4}
+
+
+@contextlib.contextmanager
+def bookie_on_volume(
+    contender: str, apache: Apache, uri: str, home: Path, options: argparse.Namespace
+) -> Iterator[int]:
     """Run a new cluster of one bookie on the volume below `home`, and yield the bookie's pid."""
     assert bkctl("cluster", "init", "-u", uri).returncode == 0
     volume = home / "volume"
     bookie: BookieProcess | DefaultJavaBookie
-    with mounted(volume, volume_mib):
+    with FILE_SYSTEMS[options.file_system](volume, options.volume_mib):
         if (settings := CONTENDERS[contender]) is None:
             bookie = BookieProcess(
                 uri, volume, "bookie", port=free_port(), log=home / "bookie.log", small=False
@@ -171,7 +194,7 @@ def search(contender: str, apache: Apache, store: str, directory: Path, options:
         home = directory / f"{contender}-{percent}"
         home.mkdir(parents=True)
         uri = f"zk+hierarchical://{store}/{home.name}"
-        with bookie_on_volume(contender, apache, uri, home, options.volume_mib) as pid:
+        with bookie_on_volume(contender, apache, uri, home, options) as pid:
             step = asyncio.run(measure(uri, pid, home, percent, options))
         print(step.row(contender), flush=True)
         if step.failure:
@@ -184,6 +207,7 @@ def search(contender: str, apache: Apache, store: str, directory: Path, options:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("--volume-mib", type=int, default=2048)
+    parser.add_argument("--file-system", choices=FILE_SYSTEMS, default="tmpfs")
     parser.add_argument("--mib-per-s", type=int, default=64)
     parser.add_argument(
         "--volumes", type=float, default=2.5, help="how many times each step writes the volume"

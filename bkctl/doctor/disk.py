@@ -184,7 +184,7 @@ def check_space(
             detail = f"beyond diskUsageThreshold: {detail}; a bookie would be read-only"
             return Check(CheckArea.DISK, "space", CheckState.PROBLEM, subject, detail, remedy("full"))
         sharing = [each for each in directories if each.pool == facts.pool] or [facts]
-        reserve = sum(reserve_bytes(settings, each.role) for each in sharing)
+        reserve = reserve_bytes(settings, [each.role for each in sharing])
         if facts.usable_bytes < reserve:
             detail = f"below the reserve of {mib(reserve)}: {detail}; a bookie would be read-only"
             return Check(CheckArea.DISK, "space", CheckState.PROBLEM, subject, detail, remedy("full"))

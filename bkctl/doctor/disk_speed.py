@@ -87,7 +87,7 @@ def spare_bytes(
     facts: DirectoryFacts, directories: Sequence[DirectoryFacts], settings: BookieSettings
 ) -> int:
     """Return a quarter of the space that can be used before a bookie would consider the disk almost full."""
-    kept = sum(reserve_bytes(settings, each.role) for each in directories if each.pool == facts.pool)
+    kept = reserve_bytes(settings, [each.role for each in directories if each.pool == facts.pool])
     if not settings.shared_disk:
         kept = max(kept, round(facts.total_bytes * (1 - settings.disk_usage_warn)))
     return max(facts.usable_bytes - kept, 0) // 4

@@ -272,6 +272,7 @@ PyObject *match_crcs(PyObject *module, PyObject *arguments);
 PyObject *merge_replicas(PyObject *module, PyObject *arguments);
 PyObject *new_outcome(PyObject *module, PyObject *loop);
 PyObject *note_flushed(PyObject *module, PyObject *arguments);
+PyObject *flag_repeated(PyObject *module, PyObject *arguments);
 PyObject *note_stored(PyObject *module, PyObject *arguments);
 PyObject *open_checked(PyObject *module, PyObject *arguments);
 PyObject *open_response(PyObject *module, PyObject *arguments);

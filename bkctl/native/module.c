@@ -21,6 +21,7 @@ static PyMethodDef methods[] = {
     {"merge_replicas", merge_replicas, METH_VARARGS, NULL},
     {"new_outcome", new_outcome, METH_O, NULL},
     {"note_flushed", note_flushed, METH_VARARGS, NULL},
+    {"flag_repeated", flag_repeated, METH_VARARGS, NULL},
     {"note_stored", note_stored, METH_VARARGS, NULL},
     {"open_checked", open_checked, METH_VARARGS, NULL},
     {"open_response", open_response, METH_VARARGS, NULL},

@@ -56,3 +56,42 @@ PyObject *note_flushed(PyObject *module, PyObject *arguments)
     PyBuffer_Release(&keys);
     return doubtful;
 }
+
+/* Store the highest entry id that the index may have for a ledger. Return -1 on error. */
+static int highest_indexed(LedgerState *ledger, PyObject *name, int64_t *highest)
+{
+    int64_t flushed = ledger->flushed_entry_id;
+    PyObject *value = PyObject_GetAttr((PyObject *)ledger, name);
+    if (!value)
+        return -1;
+    int64_t initial = value == Py_None ? INT64_MAX : PyLong_AsLongLong(value);
+    Py_DECREF(value);
+    *highest = initial > flushed ? initial : flushed;
+    return initial == -1 && PyErr_Occurred() ? -1 : 0;
+}
+
+PyObject *flag_repeated(PyObject *module, PyObject *arguments)
+{
+    const Names *names = PyModule_GetState(module);
+    Py_buffer keys;
+    PyObject *shards, *deleted, *name = NULL, *result = NULL;
+    if (!PyArg_ParseTuple(arguments, "y*O!O!:flag_repeated", &keys, &PyTuple_Type, &shards, &PySet_Type, &deleted))
+        return NULL;
+    if (keys.len % KEY_BYTES || PyTuple_Size(shards) < 1)
+        PyErr_SetString(PyExc_ValueError, "flag_repeated: expected entry keys and shards");
+    else if ((name = PyUnicode_InternFromString("initial_entry_id")))
+        result = PyBytes_FromStringAndSize(NULL, keys.len / KEY_BYTES);
+    char *flag = result ? PyBytes_AsString(result) : NULL;
+    for (const unsigned char *key = keys.buf, *end = key + keys.len; result && key < end;) {
+        const unsigned char *first = key;
+        int64_t highest = -1;
+        LedgerState *ledger = find_ledger(names, shards, deleted, read_i64(first));
+        if (ledger ? highest_indexed(ledger, name, &highest) < 0 : PyErr_Occurred() != NULL)
+            Py_CLEAR(result);
+        for (; result && key < end && memcmp(key, first, LEDGER_BYTES) == 0; key += KEY_BYTES)
+            *flag++ = ledger && read_i64(key + LEDGER_BYTES) <= highest;
+    }
+    Py_XDECREF(name);
+    PyBuffer_Release(&keys);
+    return result;
+}

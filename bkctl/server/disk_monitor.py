@@ -7,7 +7,8 @@ of space (see `storage.mounts`), it is the sum of:
 - per ledger directory: bkctl.ledgerReserveBytes, by default the directory's share of the write cache plus 64
   MiB for index compactions;
 - per separate index directory: minUsableSizeForIndexFileCreation;
-- per journal directory: the preallocation size plus the limit of queued adds.
+- per journal directory: the preallocation size plus the limit of queued adds. These adds are in the write
+  caches, so beside the default reserve of a ledger directory, the size of those caches suffices.
 
 Acknowledged entries therefore always fit into the entry logs, and a restart has space for its replay. A full
 directory becomes writable again when its usage is below diskUsageThreshold and `resume_bytes` are free.
@@ -31,7 +32,7 @@ keeps no reserve.
 
 import enum
 import os
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from operator import attrgetter
@@ -273,7 +274,7 @@ class DiskMonitor:
         is_dataset = bool(self._spaces[report.path].file_system.zfs_pool)
         return replace(
             report,
-            reserve_bytes=sum(reserve_bytes(self._settings, role) for role in roles),
+            reserve_bytes=reserve_bytes(self._settings, roles),
             device=pool.device,
             sibling_bytes=pool.total_bytes - report.total_bytes if is_dataset else 0,
         )
@@ -343,18 +344,22 @@ class DiskMonitor:
         return None
 
 
-def reserve_bytes(settings: BookieSettings, role: DirectoryRole) -> int:
-    """Return the bytes that one directory needs to be free on its file system."""
-    if role is DirectoryRole.JOURNAL:
-        return settings.journal_preallocate_mib * MIB + nominal(settings.queued_add_bytes_max)
-    if role is DirectoryRole.INDEX:
-        return settings.index_room_bytes
-    if settings.entry_log_room_bytes >= 0:
-        return settings.entry_log_room_bytes
-    share = nominal(settings.write_cache_mib) * MIB // len(settings.ledger_directories)
-    if settings.frame_bytes_max > share // 2:  # each half may grow by one entry
-        share += 2 * min(settings.frame_bytes_max, RECORD_BYTES_MAX)
-    return share + _INDEX_RESERVE_BYTES
+def reserve_bytes(settings: BookieSettings, roles: Sequence[DirectoryRole]) -> int:
+    """Return the bytes that must be free in a pool of space that has directories with these roles."""
+    cache_bytes = nominal(settings.write_cache_mib) * MIB // len(settings.ledger_directories)
+    if settings.frame_bytes_max > cache_bytes // 2:  # each half may grow by one entry
+        cache_bytes += 2 * min(settings.frame_bytes_max, RECORD_BYTES_MAX)
+    queued_bytes, ledger_bytes = nominal(settings.queued_add_bytes_max), settings.entry_log_room_bytes
+    if ledger_bytes < 0:
+        ledger_bytes = cache_bytes + _INDEX_RESERVE_BYTES
+        if DirectoryRole.LEDGERS in roles:
+            queued_bytes = min(queued_bytes, cache_bytes * len(settings.ledger_directories))
+    sizes = {
+        DirectoryRole.JOURNAL: settings.journal_preallocate_mib * MIB + queued_bytes,
+        DirectoryRole.LEDGERS: ledger_bytes,
+        DirectoryRole.INDEX: settings.index_room_bytes,
+    }
+    return sum(sizes[role] for role in roles)
 
 
 def newly_full(settings: BookieSettings, reports: Collection[DirectoryReport]) -> list[DirectoryReport]:

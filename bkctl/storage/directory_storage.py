@@ -47,10 +47,10 @@ from bkctl.storage.device.scheduler import TURNS_MAX, Scheduler
 from bkctl.storage.disk_executor import CompiledJob, NewPool
 from bkctl.storage.entry_log import EntryLocation, EntryLogReader, group_into_spans
 from bkctl.storage.entry_log_writer import EntryLogWriter
-from bkctl.storage.flushed_ledgers import note_flushed, split_between_ledgers
+from bkctl.storage.flushed_ledgers import flag_repeated, note_flushed, split_between_ledgers
 from bkctl.storage.fs import Fs, NativeFs
 from bkctl.storage.index import LedgersIndex, LocationsIndex
-from bkctl.storage.index.keys import Keys, pack_keys
+from bkctl.storage.index.keys import NOT_INDEXED, Keys, pack_keys
 from bkctl.storage.journal.entry_logs import JournalLogs
 from bkctl.storage.ledger_bytes import LedgerBytes
 from bkctl.storage.ledger_descriptor import Descriptor
@@ -61,6 +61,7 @@ from bkctl.storage.prefetch import Prefetcher
 from bkctl.storage.read_ahead import ReadAhead, consecutive_locations
 from bkctl.storage.read_cache import ReadCache
 from bkctl.storage.replay_overflow import ReplayOverflow
+from bkctl.storage.superseded import SupersededBytes
 from bkctl.storage.write_cache import ENTRY_OVERHEAD_BYTES, WriteCache
 
 _prepare_fetch = extension.prepare_fetch
@@ -69,6 +70,7 @@ _COMPACTED_SLICES_MAX = 64  # the locations index is compacted in up to this man
 _SLICE_ENTRIES_MIN = 4_000_000  # neighbouring ranges both rewrite the tables that they share
 _COMPACTED_ENTRIES_MIN = 100_000  # a smaller index takes about 1 MiB
 _RESUME_FREE_MIN = 0.005  # fraction of the normal write cache that must be free before paused adds resume
+_LOOKUP_KEYS = 1024  # between two signs of progress, because each may need a seek
 _STEP_KEYS = 16384  # a flush handles this many at a time, because it holds the GIL meanwhile
 
 
@@ -116,6 +118,10 @@ class DirectoryFiles:
         return cls(fs, ledgers, locations, writer, EntryLogReader(settings.ledger_dir, fs), journal_logs)
 
 
+_Written = tuple[Keys, NDArray[np.int64], NDArray[np.int64]]
+"""Sorted keys, with the locations and sizes of their records."""
+
+
 @dataclass(slots=True)
 class _Frozen:
     """The data that one flush makes durable."""
@@ -124,7 +130,7 @@ class _Frozen:
     ledgers: LedgerChanges
     synced_before: int = 0  # `synced_bytes` at the rotation
     indexed: int = 0  # the number of entries that the index has received
-    entries: tuple[Keys, NDArray[np.int64]] | None = None  # keys and locations, once the log is synced
+    entries: _Written | None = None  # once the log is synced
     durable: bool = False
     has_superseded: bool = False  # whether the cache has records that it no longer indexes
     has_changes: bool = False  # known once it is durable
@@ -214,6 +220,7 @@ class DirectoryStorage(LedgerStates["DirectoryStorage"]):
         self._reloaded: _Frozen | None = None  # the overflow's oldest run, until it is durable
         self._frozen: _Frozen | None = None
         self._watchers: list[LocationChanges] = []
+        self.superseded = SupersededBytes(files.fs, settings.ledger_dir)
         self.corruption = CorruptionReports()
         self.flush_errors: list[BaseException] = []  # the last two, since a flush succeeded
         self.write_cache_hits = 0  # in entries
@@ -676,9 +683,10 @@ class DirectoryStorage(LedgerStates["DirectoryStorage"]):
         # A long flush does not count as a hang while it completes steps.
         progress = self.thread.note_progress
         if frozen.entries is None:
+            self._supersede_in_open_logs(frozen.ledgers.deleted)
             frozen.entries = self._write(frozen, steps)  # kept so that a retry does not write them again
             progress()
-        keys, locations = frozen.entries
+        keys, locations, sizes = frozen.entries
         deleted = frozen.ledgers.deleted
         batches = [slice(first, first + _STEP_KEYS) for first in range(0, len(keys) or 1, _STEP_KEYS)]
         try:
@@ -686,7 +694,7 @@ class DirectoryStorage(LedgerStates["DirectoryStorage"]):
                 # Delete first, so that a ledger that was deleted and recreated keeps its new entries.
                 self._locations.delete_ledgers(deleted, progress)
             for batch in batches:
-                self._locations.put(keys[batch], locations[batch], progress)
+                self._index(keys[batch], locations[batch], sizes[batch])
                 frozen.indexed = min(batch.stop, len(keys))
         finally:  # afterwards, because a watcher that starts during these writes may read older locations
             for watcher in self._watchers.copy():
@@ -699,6 +707,7 @@ class DirectoryStorage(LedgerStates["DirectoryStorage"]):
             self.read_cache.add_locations(packed, locations[batch])
         if len(keys) or deleted:
             self._locations.sync()
+            self.superseded.save()
             progress()
         if any(frozen.ledgers):
             self._ledgers.write(*frozen.ledgers, progress)
@@ -712,20 +721,43 @@ class DirectoryStorage(LedgerStates["DirectoryStorage"]):
             part.clear()
         frozen.durable = True
 
-    def _write(self, frozen: _Frozen, steps: FlushSteps) -> tuple[Keys, NDArray[np.int64]]:
-        """Write the cache to synced entry logs, and return its sorted keys and their locations."""
+    def _supersede_in_open_logs(self, deleted: Collection[int]) -> None:
+        """Keep the records of deleted ledgers from counting as live again if these ledgers return."""
+        for log_id, sizes in self.open_ledger_bytes().items() if deleted else ():
+            self.superseded.raise_to(log_id, sizes.select(deleted))
+
+    def _index(self, keys: Keys, locations: NDArray[np.int64], sizes: NDArray[np.int64]) -> None:
+        """Store locations, and count the records that they supersede, which are taken to be as large."""
+        flags = flag_repeated(keys, self.ledgers.parts, self._deleted)
+        if 1 not in flags:
+            self._locations.put(keys, locations, self.thread.note_progress)
+            return
+        repeated = np.frombuffer(flags, np.bool_)
+        ledger_ids, entry_ids = keys[repeated].view(">i8").reshape(-1, 2).T.astype(np.int64)
+        former = np.full(len(ledger_ids), NOT_INDEXED)
+        with suppress(OSError, CorruptDataError):  # an unreadable index can still be written
+            for first in range(0, len(former), _LOOKUP_KEYS):
+                part = slice(first, first + _LOOKUP_KEYS)
+                former[part] = self._locations.locate(ledger_ids[part], entry_ids[part])
+                self.thread.note_progress()
+        self._locations.put(keys, locations, self.thread.note_progress)
+        moved = (former != NOT_INDEXED) & (former != locations[repeated])  # a retry finds its own locations
+        self.superseded.add(former[moved] >> 32, ledger_ids[moved], sizes[repeated][moved])
+
+    def _write(self, frozen: _Frozen, steps: FlushSteps) -> _Written:
+        """Write the cache to synced entry logs."""
         cache = frozen.cache
         keys, positions, sizes = cache.sorted_records()
         frozen.has_superseded = int(sizes.sum()) < cache.used
         if self.journal_logs is not None:
             locations = self.journal_logs.locations(cache.placements, keys, positions, sizes)
             if locations is not None:  # the journal files that hold the entries become entry logs
-                return keys, locations
+                return keys, locations, sizes
         locations = self._writer.append(cache.view, keys, positions, sizes, steps, self.thread.note_progress)
         self._writer.force()
         if self.journal_logs is not None:
             self.journal_logs.drop_copied_pages(cache.placements)
-        return keys, locations
+        return keys, locations, sizes
 
     def release(self) -> bool:
         """Free the data that `flush` made durable, and return whether there was any (event loop).
@@ -745,24 +777,24 @@ class DirectoryStorage(LedgerStates["DirectoryStorage"]):
 
     # Entry logs, for garbage collection
 
-    def closed_log_ids(self, *, end_newest: bool = False) -> list[int] | None:
+    def closed_log_ids(self, *, ending: Collection[int] = ()) -> list[int] | None:
         """Return the logs that receive no more entries and are completely indexed (storage thread).
 
-        Returns None if a flush wrote entries and then failed, so that the index is incomplete. With
-        `end_newest`, the current log is closed too if it holds a deleted ledger. Raises OSError.
+        Returns None if a flush wrote entries and then failed, so that the index is incomplete. The
+        current log is closed first if its id is in `ending`. Raises OSError.
         """
         frozen = self._reloaded or self._frozen
         if frozen is not None and frozen.entries is not None and not frozen.durable:
             return None
-        if end_newest:
-            self._writer.end_log(self.ledgers)
+        if ending and not self._writer.open_ledger_bytes().keys().isdisjoint(ending):
+            self._writer.end_log()
         open_ids = self.journal_logs.log_ids if self.journal_logs else ()
         return [log_id for log_id in self._writer.closed_ids() if log_id not in open_ids]
 
-    def open_ledger_bytes(self) -> list[LedgerBytes]:
+    def open_ledger_bytes(self) -> dict[int, LedgerBytes]:
         """Return a snapshot of the ledgers in each log that still receives entries (storage thread)."""
-        in_journals = self.journal_logs.open_ledger_bytes() if self.journal_logs else []
-        return [*self._writer.open_ledger_bytes(), *in_journals]
+        in_journals = self.journal_logs.open_ledger_bytes() if self.journal_logs else {}
+        return self._writer.open_ledger_bytes() | in_journals
 
     def limit_logs(self, size_bytes_max: int) -> None:
         """Set the size at which the current entry log is rolled (any thread)."""
@@ -859,6 +891,7 @@ class DirectoryStorage(LedgerStates["DirectoryStorage"]):
             self._fs.unlink(self.directory / entry_log_format.file_name(log_id))
         self._reader.forget(log_id)
         self.corruption.forget_log(log_id)
+        self.superseded.forget(log_id)
 
     def free_caches(self) -> None:
         """Free the caches of a closed directory, because other objects may still refer to it (event loop)."""

@@ -11,7 +11,7 @@ import errno
 import os
 import time
 from bisect import bisect_left
-from collections.abc import Callable, Container
+from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
 from itertools import pairwise
@@ -166,13 +166,13 @@ class EntryLogWriter:
         log = self._unforced[0]
         log.forced_position = log.synced_position = log.position
 
-    def end_log(self, stored: Container[int]) -> None:
-        """Seal and close the current log if it holds a ledger that is not in `stored`.
+    def end_log(self) -> None:
+        """Seal and close the current log, if there is one.
 
         The log must have been forced. Raises OSError, which leaves it closed without a ledgers map.
         """
         log = self._log
-        if log is None or all(ledger_id in stored for ledger_id in log.ledger_bytes):
+        if log is None:
             return
         assert log.forced_position == log.position, "ended before it was forced"
         try:
@@ -181,9 +181,9 @@ class EntryLogWriter:
         finally:
             self.close()
 
-    def open_ledger_bytes(self) -> list[LedgerBytes]:
-        """Return a snapshot of the ledgers in the current log, if there is one."""
-        return [] if self._log is None else [self._log.ledger_bytes.copy()]
+    def open_ledger_bytes(self) -> dict[int, LedgerBytes]:
+        """Return a snapshot of the ledgers in the current log by its id, if there is one."""
+        return {} if self._log is None else {self._log.log_id: self._log.ledger_bytes.copy()}
 
     def closed_ids(self) -> list[int]:
         """Return the ids of the logs that receive no more entries, ascending. Raises OSError."""

@@ -5,12 +5,13 @@ from bisect import bisect_right
 from collections.abc import Iterator
 from itertools import groupby
 from operator import itemgetter
-from typing import TypeVar
+from typing import Any, TypeVar
 
 from bkctl.native import loop
 from bkctl.native.extension import NEIGHBOURS
 from bkctl.native.ledger_state import LedgerState
 from bkctl.storage.index.keys import Keys
+from bkctl.storage.ledger_descriptor import Descriptor
 
 _L = TypeVar("_L", bound=LedgerState)
 
@@ -51,3 +52,19 @@ def note_flushed(
         if restarted or not ledger.writer_checked:
             doubtful.append(ledger)
     return doubtful
+
+
+@loop
+def flag_repeated(keys: Keys, ledgers: tuple[dict[int, Descriptor[Any]], ...], deleted: set[int], /) -> bytes:
+    """Return a byte for each key, which is 1 if the index may have it already, and otherwise 0.
+
+    A writer's new entries thus need no lookup. The arguments are those of `note_flushed`, which must follow.
+    """
+    flags = bytearray()
+    for ledger_id, group in groupby(struct.iter_unpack(">qq", keys.tobytes()), itemgetter(0)):
+        ledger, ids = ledgers[ledger_id // NEIGHBOURS % len(ledgers)].get(ledger_id), [*group]
+        if ledger is None or ledger_id in deleted or not ledger.may_be_indexed(ids[0][1]):
+            flags += bytes(len(ids))
+        else:
+            flags.extend(ledger.may_be_indexed(entry_id) for _, entry_id in ids)
+    return bytes(flags)

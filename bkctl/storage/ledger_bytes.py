@@ -1,6 +1,6 @@
 """Counts the bytes of each ledger in an entry log that is being written."""
 
-from collections.abc import ItemsView, Iterator, Mapping
+from collections.abc import Collection, ItemsView, Iterator, Mapping
 
 import numpy as np
 from numpy.typing import NDArray
@@ -45,6 +45,14 @@ class LedgerBytes(Mapping[int, int]):
         snapshot._known = self._counts()  # these arrays are never changed in place
         snapshot.total = self.total
         return snapshot
+
+    def select(self, ledger_ids: Collection[int]) -> dict[int, int]:
+        """Return the bytes of those of these ledgers that have any."""
+        known, sizes = self._counts()
+        wanted = np.fromiter(ledger_ids, np.int64, len(ledger_ids))
+        at = known.searchsorted(wanted)
+        at = at[at < known.searchsorted(wanted, "right")]
+        return dict(zip(known[at].tolist(), sizes[at].tolist(), strict=True))
 
     def __len__(self) -> int:
         return len(self._counts()[0])

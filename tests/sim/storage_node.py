@@ -15,6 +15,7 @@ from bkctl.errors import BookKeeperError
 from bkctl.formats import index as index_format
 from bkctl.formats.entry import HEADER, LAC_HEADER
 from bkctl.server.bookie import Bookie
+from bkctl.server.gc.survey import usage_of_open_logs
 from bkctl.server.requests.missing_entry import missing_entry_error
 from bkctl.storage.checkpoint import Checkpointer
 from bkctl.storage.fs import SyncFailedError
@@ -256,7 +257,8 @@ class StorageNode:
                 ),
                 is_cleared=lambda _: True,  # this index is always the directory's own
             )
-            closed = directory.closed_log_ids(end_newest=end_newest)
+            usages = usage_of_open_logs(directory.open_ledger_bytes(), directory) if end_newest else {}
+            closed = directory.closed_log_ids(ending=[i for i in usages if usages[i].garbage_bytes])
             assert closed is not None
             run_to_end(collector.refresh(closed))
             assert collector.usage is not None

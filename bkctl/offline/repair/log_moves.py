@@ -76,7 +76,7 @@ def gather(
                 for writer in writers:
                     writer.force()
         for writer in writers:
-            writer.end_log(())
+            writer.end_log()
 
 
 def _copy(

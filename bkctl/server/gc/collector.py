@@ -228,6 +228,7 @@ class GarbageCollector:
                 state.disk,
                 worker.copy_rate.bytes_per_s,
                 is_freeing=worker.is_freeing or self._grace.is_relieving,
+                unchecked_bytes=self._shared.load.unsampled_bytes,
             )
             for worker in self._online_workers
             if (state := worker.state) and state.disk.pressure and (expects_deletions or worker.is_freeing)

@@ -30,6 +30,11 @@ class ClientLoad:
     def added_bytes(self) -> int:
         return self._statistics.adds.size_bytes
 
+    @property
+    def unsampled_bytes(self) -> int:
+        """The size of the adds since the last `sample`."""
+        return self.added_bytes - self._sampled_bytes
+
     def sample(self) -> None:
         if (elapsed_s := now_s() - self._sampled_s) > 0:
             bytes_per_s = (self.added_bytes - self._sampled_bytes) / elapsed_s

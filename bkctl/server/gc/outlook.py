@@ -138,7 +138,7 @@ def _compaction_obstacle(
     policy: GcPolicy, state: DirectoryState, known: Circumstances
 ) -> Obstacle | _Setting | None:
     disk = state.disk
-    wanted = _logs_below(known.survey, planner.urgent_ratio(disk) or _USUAL_RATIO)
+    wanted = _logs_below(known.survey, planner.worthwhile_ratio(state) if disk.pressure else _USUAL_RATIO)
     if not wanted:
         return None
     goal = planner.choose_goal(policy, state)

@@ -10,8 +10,8 @@ Cheap space comes first:
 | Sparse entry logs | on the schedules of both kinds, yielding to clients | at once, denser ones, and faster |
 
 A compaction takes the logs with the lowest live share, because they free the most for each byte copied. It
-waits as long as the pressure allows, because entries that are deleted meanwhile need no copy. If adds still
-outrun it, they are slowed down before the disk is full.
+waits as long as the pressure allows, and while the garbage is small beside the headroom, because entries that
+are deleted meanwhile need no copy. If adds still outrun it, they are slowed down before the disk is full.
 
 Deleted ledgers and moved replicas first stay for their grace period; `shortage` decides when it ends early.
 
@@ -31,7 +31,7 @@ from bkctl.server.gc.pressure import Disk
 from bkctl.server.gc.shortage import HORIZON_S
 from bkctl.storage.device.scheduler import STEP_BYTES_MAX
 from bkctl.storage.gc.log_usage import LogUsage
-from bkctl.storage.gc.ranking import Candidate, group_sources
+from bkctl.storage.gc.ranking import Candidate, group_small, group_sources
 from bkctl.storage.gc.records import BATCH_BYTES, ENTRY_COST_BYTES
 from bkctl.storage.gc.steps import Copied
 
@@ -46,6 +46,10 @@ _COLLECTION_INTERVAL_S_MIN = 0.25
 _HEADROOM_PER_COLLECTION = 1 / 3  # the share that adds may use before deleted ledgers are searched again
 _IDLE_FACTOR = 10  # an early search waits this multiple of the last one's duration, to spare the store
 _URGENT_IDLE_FACTOR = 3
+
+_COPY_COST = 2  # the bytes that may be copied to free one, if there is as much garbage as headroom
+_SMALL_LOG_SHARE = 1 / 16  # of a full log; less is not worth a file
+_TARGET_LOG_SHARE = 1 / 4  # replaces that for merges with useTargetEntryLogSizeForGc
 
 _MARGIN_BYTES_MIN = 1 << 20
 
@@ -185,6 +189,7 @@ class DirectoryState:
         since_s: The time since the last scheduled or requested compaction of each kind.
         paused: The kinds that an operator has paused.
         awaits_moved_replicas: Whether moved replicas are being verified, which a compaction would still copy.
+        garbage_bytes: The garbage in its entry logs. With None, the pressure alone sets the threshold.
     """
 
     disk: Disk
@@ -194,6 +199,7 @@ class DirectoryState:
     request: Request = field(default_factory=Request)
     running: Pass | None = None
     awaits_moved_replicas: bool = False
+    garbage_bytes: int | None = None
 
 
 def choose_goal(policy: GcPolicy, state: DirectoryState) -> Goal | None:
@@ -210,7 +216,7 @@ def choose_goal(policy: GcPolicy, state: DirectoryState) -> Goal | None:
         return None
     for kind in allowed:
         if may_run_early(policy, kind, state.disk):
-            ratio = min(urgent_ratio(state.disk), ratio_of(policy, kind, state.disk))
+            ratio = min(worthwhile_ratio(state), ratio_of(policy, kind, state.disk))
             return Goal(kind, ratio, is_scheduled=False)
     return None
 
@@ -275,6 +281,18 @@ def urgent_ratio(disk: Disk) -> float:
     return low + (high - low) * disk.pressure if disk.pressure else 0.0
 
 
+def worthwhile_ratio(state: DirectoryState) -> float:
+    """Return `urgent_ratio`, lowered so that the cost of freeing a byte follows the garbage per headroom.
+
+    A steady load thus divides the spare space between both, and negligible garbage causes no copies.
+    """
+    disk = state.disk
+    if state.garbage_bytes is None or disk.is_full or disk.headroom_bytes <= 0:
+        return urgent_ratio(disk)
+    cost = _COPY_COST * state.garbage_bytes * disk.ledger_directories / disk.headroom_bytes
+    return min(urgent_ratio(disk), cost / (1 + cost))
+
+
 def ratio_of(policy: GcPolicy, kind: CompactionType, disk: Disk) -> float:
     """Return the threshold of this kind of compaction. Pressure raises the default of major ones."""
     compaction = policy.compactions[kind]
@@ -283,14 +301,21 @@ def ratio_of(policy: GcPolicy, kind: CompactionType, disk: Disk) -> float:
     return max(compaction.ratio, urgent_ratio(disk))
 
 
-def should_end_log(usage: LogUsage, goal: Goal | None, *, includes_all: bool) -> bool:
+def should_end_log(
+    policy: GcPolicy, state: DirectoryState | None, usage: LogUsage, *, includes_all: bool
+) -> bool:
     """Return whether to end a log that still receives entries, so that its garbage can be freed.
 
     `includes_all` is for a forced collection, and for a full directory, whose log would never end otherwise.
     """
     if usage.live_bytes == usage.total_bytes:
         return False
-    return includes_all or not usage.live_bytes or (goal is not None and usage.ratio < goal.ratio)
+    if includes_all or not usage.live_bytes:  # a dead log needs no copy, and leaves no small file
+        return True
+    if state is None or (goal := choose_goal(policy, state)) is None or usage.ratio >= goal.ratio:
+        return False
+    gain_bytes_min = _SMALL_LOG_SHARE * min(state.disk.log_bytes, state.disk.headroom_bytes)
+    return state.request.wants(goal.kind) or usage.garbage_bytes >= gain_bytes_min
 
 
 # -- one compaction ----------------------------------------------------------------------------------
@@ -307,6 +332,13 @@ def fits(policy: GcPolicy, disk: Disk, live_bytes: int) -> bool:
 def choose_sources(policy: GcPolicy, disk: Disk, ranked: Iterable[Candidate], ratio: float) -> list[int]:
     """Return the logs of the next compaction, or an empty list."""
     return next(group_sources(ranked, ratio, disk.log_bytes, partial(fits, policy, disk)), [])
+
+
+def choose_merge(policy: GcPolicy, disk: Disk, smallest: Iterable[Candidate]) -> list[int]:
+    """Return the small logs to merge, or an empty list. That frees nothing, so it must not fill the disk."""
+    small_bytes = disk.log_bytes * (_TARGET_LOG_SHARE if policy.merges_small_logs else _SMALL_LOG_SHARE)
+    bytes_max = 0 if disk.is_full else min(disk.log_bytes, disk.usable_bytes - disk.floor_bytes)
+    return group_small(smallest, small_bytes, lambda size: size < bytes_max and fits(policy, disk, size))
 
 
 def step_bytes_max(policy: GcPolicy) -> int:
@@ -326,11 +358,19 @@ def rate_pause_s(policy: GcPolicy, copied: Copied, took_s: float) -> float:
 # -- backpressure ------------------------------------------------------------------------------------
 
 
-def add_rate_max(policy: GcPolicy, disk: Disk, copied_bytes_per_s: float, *, is_freeing: bool) -> float:
-    """Return the bytes per second that adds may take from a disk whose garbage is expected to be freed."""
+def add_rate_max(
+    policy: GcPolicy, disk: Disk, copied_bytes_per_s: float, *, is_freeing: bool, unchecked_bytes: int = 0
+) -> float:
+    """Return the bytes per second that adds may take from a disk whose garbage is expected to be freed.
+
+    `unchecked_bytes` have been added since the disk was measured.
+    """
     if policy.rate is not None:  # a fixed rate may never catch up
         return math.inf
-    return _settling_rate(disk, copied_bytes_per_s, is_freeing=is_freeing) / disk.ledger_directories
+    rate = _settling_rate(disk, copied_bytes_per_s, is_freeing=is_freeing)
+    # Space that is certainly free need only last until the next search, if compactions are that fast.
+    horizon_s = max(_COLLECTION_INTERVAL_S_MIN, 2 * disk.log_bytes / copied_bytes_per_s)
+    return max(rate, (disk.headroom_bytes - unchecked_bytes) / horizon_s) / disk.ledger_directories
 
 
 def journal_rate_max(disk: Disk, copied_bytes_per_s: float, unreleased_files: int) -> float:

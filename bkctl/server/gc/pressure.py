@@ -17,6 +17,7 @@ _URGENT_HEADROOM = 0.05
 
 # Space returns one file at a time, and never from the newest one, so a disk must hold many of them.
 _LOGS_PER_DISK_MIN = 64
+_HALVED_LOG_BYTES_MIN = 8 << 20  # it holds up to twice as many, unless their fixed costs would dominate
 _JOURNAL_FILES_PER_DISK_MIN = 8  # if it has no ledger directory
 _FILE_BYTES_MIN = 64 << 10
 
@@ -93,6 +94,8 @@ def _disk(policy: GcPolicy, reports: Sequence[DirectoryReport]) -> Disk:
         floor_bytes = max(floor_bytes, int((1 - policy.usage_max) * largest_bytes))
     files_min = _LOGS_PER_DISK_MIN * ledgers or _JOURNAL_FILES_PER_DISK_MIN * len(roles)
     file_bytes = max(_FILE_BYTES_MIN, (total_bytes - floor_bytes) // files_min)
+    if ledgers:
+        file_bytes = max(file_bytes // 2, min(file_bytes, _HALVED_LOG_BYTES_MIN))
     log_bytes, journal_bytes = (
         min(policy.log_bytes_max, file_bytes),
         min(policy.journal_bytes_max, file_bytes),

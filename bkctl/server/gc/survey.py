@@ -1,10 +1,11 @@
 """Summarizes the entry logs of one directory on its GC thread, so that the event loop can plan with them."""
 
 from collections import Counter
-from collections.abc import Callable, Iterator, Mapping, Sequence, Set
+from collections.abc import Iterator, Mapping, Sequence, Set
 from dataclasses import dataclass, field
 
 from bkctl.server.gc.status import ClosedLogs
+from bkctl.storage.directory_storage import DirectoryStorage
 from bkctl.storage.gc import ranking
 from bkctl.storage.gc.directory import DirectoryCollector
 from bkctl.storage.gc.log_usage import LogUsage
@@ -18,6 +19,7 @@ class Survey:
 
     Attributes:
         ranked: The closed logs that may be compacted and have garbage; see `ranking.rank`.
+        smallest: Those that may be merged, with or without garbage; see `ranking.smallest`.
         repaired: The corrupt logs that can be rewritten.
         open_logs: The logs that still receive entries.
         corrupt: The reason for each corrupt log.
@@ -30,6 +32,7 @@ class Survey:
     corrupt: Mapping[int, str] = field(default_factory=dict)
     moved_bytes: int = 0
     retained_bytes: int = 0
+    smallest: Sequence[Candidate] = ()
 
     @property
     def garbage_bytes(self) -> int:
@@ -55,20 +58,18 @@ class Reserves:
 
 
 def logs_with(
-    collector: DirectoryCollector, open_logs: Sequence[LedgerBytes], ledger_ids: Set[int]
+    collector: DirectoryCollector, open_logs: Mapping[int, LedgerBytes], ledger_ids: Set[int]
 ) -> Iterator[tuple[LogUsage, Mapping[int, int]]]:
     """Yield the usage of the logs of a refreshed directory, with the bytes of these ledgers in each."""
     assert collector.usage is not None
     for log_id, sizes in collector.usage.bytes_by_log(ledger_ids, reads_maps=True):
         yield collector.usage.logs[log_id], sizes
-    for usage, each in zip(
-        usage_of_open_logs(open_logs, collector.storage.is_stored), open_logs, strict=True
-    ):
-        yield usage, {ledger_id: size for ledger_id, size in each.items() if ledger_id in ledger_ids}
+    for log_id, usage in usage_of_open_logs(open_logs, collector.storage).items():
+        yield usage, collector.storage.superseded.deduct(log_id, open_logs[log_id].select(ledger_ids))
 
 
 def take_survey(
-    collector: DirectoryCollector, open_logs: Sequence[LedgerBytes], moved: Set[int], target_bytes: int
+    collector: DirectoryCollector, open_logs: Mapping[int, LedgerBytes], moved: Set[int], target_bytes: int
 ) -> Survey:
     """Survey a refreshed directory. `target_bytes` is passed to `ranking.rank`. Raises OSError."""
     usage, storage = collector.usage, collector.storage
@@ -77,23 +78,32 @@ def take_survey(
     def bytes_of(ledger_ids: Set[int]) -> int:
         if not ledger_ids:
             return 0
-        in_open_logs = sum(_bytes_of(each, ledger_ids.__contains__) for each in open_logs)
-        return usage.bytes_of(ledger_ids) + in_open_logs
+        in_open_logs = (
+            storage.superseded.deduct(i, each.select(ledger_ids)) for i, each in open_logs.items()
+        )
+        return usage.bytes_of(ledger_ids) + sum(sum(sizes.values()) for sizes in in_open_logs)
 
+    compactable = collector.compactable_logs()
     return Survey(
         ClosedLogs.of(usage.logs.values()),
-        ranking.rank(collector.compactable_logs(), target_bytes),
+        ranking.rank(compactable, target_bytes),
         collector.repaired_logs(),
-        usage_of_open_logs(open_logs, storage.is_stored),
+        [*usage_of_open_logs(open_logs, storage).values()],
         dict(usage.damaged),
         moved_bytes=bytes_of({ledger_id for ledger_id in moved if ledger_id in storage.ledgers}),
         retained_bytes=bytes_of(set(storage.retained)),
+        smallest=ranking.smallest(compactable),
     )
 
 
-def usage_of_open_logs(open_logs: Sequence[LedgerBytes], is_stored: Callable[[int], bool]) -> list[LogUsage]:
-    return [LogUsage(each.total, _bytes_of(each, is_stored)) for each in open_logs]
-
-
-def _bytes_of(ledger_bytes: LedgerBytes, is_chosen: Callable[[int], bool]) -> int:
-    return sum(size for ledger_id, size in ledger_bytes.items() if is_chosen(ledger_id))
+def usage_of_open_logs(
+    open_logs: Mapping[int, LedgerBytes], storage: DirectoryStorage
+) -> dict[int, LogUsage]:
+    usages = {}
+    for log_id, sizes in open_logs.items():
+        stored_bytes = sum(size for ledger_id, size in sizes.items() if storage.is_stored(ledger_id))
+        affected = sizes.select([*filter(storage.is_stored, storage.superseded.ledgers_of(log_id))])
+        usages[log_id] = LogUsage.of(
+            sizes.total, stored_bytes, min(stored_bytes, storage.superseded.among(log_id, affected))
+        )
+    return usages

@@ -1,6 +1,6 @@
 """Deletes the dead entry logs of one ledger directory, which frees space without copying anything.
 
-A *sweep* ends the newest log if it is mostly garbage, recovers interrupted compactions, updates the usage of
+A *sweep* ends the newest log if that frees enough, recovers interrupted compactions, updates the usage of
 the closed logs, deletes the dead ones, and surveys the rest. Logs with records that the index cannot account
 for are deleted only after `clearance` has examined their ledgers, which can be slow and delays no sweep.
 """
@@ -186,8 +186,8 @@ class Sweeper:
         await run_in(
             shared.bookie.storage.shared_pool, shared.checkpointer.check_directories, on_cancel=Cancel.ABANDON
         )
-        end_newest = await self._end_journal_logs()
-        closed = await thread.call(partial(storage.closed_log_ids, end_newest=end_newest), storage.thread)
+        ending = await self._end_journal_logs()
+        closed = await thread.call(partial(storage.closed_log_ids, ending=ending), storage.thread)
         if closed is None:  # the next checkpoint completes the index
             raise BlockingIOError("it cannot be flushed; see 'bkctl bookie why-readonly'")
         await self._commit_changes()  # the refresh may point the index to an interrupted compaction
@@ -202,20 +202,15 @@ class Sweeper:
             collector.unindexed.kept.clear()
         yield from collector.refresh(closed)
 
-    async def _end_journal_logs(self) -> bool:
-        """Return whether the open logs should end, and end those of them that are journal files."""
+    async def _end_journal_logs(self) -> set[int]:
+        """Return the open logs that should end, and end those of them that are journal files."""
         shared, thread, storage = self._shared, self._thread, self._collector.storage
         open_logs = await thread.call(storage.open_ledger_bytes, storage.thread)
-        usages = (
-            await thread.call(partial(usage_of_open_logs, open_logs, storage.is_stored)) if open_logs else []
-        )
-        if not any(map(self._should_end_log, usages)):
-            return False
-        if storage.journal_logs is not None:
-            has_garbage = partial(storage.journal_logs.has_deleted_ledgers, storage.ledgers)
-            if await thread.call(has_garbage, storage.thread):
-                await shared.checkpointer.end_journal_logs(shared.bookie.resume_writers)
-        return True
+        usages = await thread.call(partial(usage_of_open_logs, open_logs, storage)) if open_logs else {}
+        ending = {log_id for log_id, usage in usages.items() if self._should_end_log(usage)}
+        if storage.journal_logs is not None and not ending.isdisjoint(storage.journal_logs.entry_bytes):
+            await shared.checkpointer.end_journal_logs(shared.bookie.resume_writers)
+        return ending
 
     async def _commit_changes(self) -> None:
         if self._collector.separate_index:

@@ -45,7 +45,7 @@ from bkctl.storage.gc.steps import Copied, Steps
 log = logging.getLogger(__name__)
 
 _MEASURE_INTERVAL_S_MIN = 1.0
-_MEASURE_IDLE_FACTOR = 100  # a measurement lists every file
+_MEASURE_INTERVAL_S_PER_LOG = 0.001  # about 100 times as long as it takes to measure one
 
 
 @dataclass(slots=True)
@@ -85,7 +85,8 @@ class DirectoryWorker:
         self.collector = collector
         self.cleared = cleared
         self.schedule = schedule
-        self.files = space.FileBytes()
+        self._files = space.FileBytes()
+        self._flushed_at_measurement = 0
         self.compaction: Compaction | None = None
         self.entry_bytes = 0.0
         self.copy_rate = CopyRate(collector.storage.io.model)
@@ -128,7 +129,23 @@ class DirectoryWorker:
             request=self._agenda.request,
             running=self._agenda.running,
             awaits_moved_replicas=self._shared.ledgers.is_verifying,
+            garbage_bytes=self.sweeper.survey.garbage_bytes if self.sweeper.survey else None,
         )
+
+    @property
+    def files(self) -> space.FileBytes:
+        """The last measurement, plus the entries that were flushed since, because the next may be late."""
+        logs = self._files.logs + max(0, self._flushed_bytes - self._flushed_at_measurement)
+        return replace(self._files, logs=logs, in_journals=sum(self._in_journals.values()))
+
+    @property
+    def _flushed_bytes(self) -> int:
+        return self.collector.storage.added_bytes - self.collector.storage.unflushed_bytes
+
+    @property
+    def _in_journals(self) -> Mapping[int, int]:
+        journal_logs = self.collector.storage.journal_logs
+        return journal_logs.entry_bytes if journal_logs else {}
 
     def _choose_goal(self) -> Goal | None:
         state = self.state
@@ -137,7 +154,7 @@ class DirectoryWorker:
     def _should_end_log(self, usage: LogUsage) -> bool:
         is_forced = self._agenda.request.is_forced and self._agenda.request.stage is Stage.SWEEPING
         includes_all = is_forced or not self.collector.storage.accepts_adds
-        return planner.should_end_log(usage, self._choose_goal(), includes_all=includes_all)
+        return planner.should_end_log(self._shared.policy, self.state, usage, includes_all=includes_all)
 
     def _target_bytes(self) -> int:
         return self._disks[0].log_bytes if self._disks and self._shared.policy.merges_small_logs else 0
@@ -235,12 +252,12 @@ class DirectoryWorker:
             await self.thread.call(partial(self._times.store_schedule, self.schedule.times()))
 
     async def _measure(self) -> None:
-        began_s, journal_logs = now_s(), self.collector.storage.journal_logs
-        in_journals: Mapping[int, int] = journal_logs.entry_bytes if journal_logs else {}
         with suppress(CompactionStoppedError):
-            measure = partial(space.measure, self.collector.directory, self._index_current, in_journals)
-            self.files = await self.thread.call(measure)
-        idle_s = max(_MEASURE_INTERVAL_S_MIN, _MEASURE_IDLE_FACTOR * (now_s() - began_s))
+            measure = partial(space.measure, self.collector.directory, self._index_current)
+            self._files = await self.thread.call(lambda: measure(self._in_journals))
+            self._flushed_at_measurement = self._flushed_bytes
+        logs = self.sweeper.survey.closed.count if self.sweeper.survey else 0
+        idle_s = max(_MEASURE_INTERVAL_S_MIN, _MEASURE_INTERVAL_S_PER_LOG * logs)
         self._measure_again_s = now_s() + min(idle_s, self._shared.policy.interval_s)
 
     # -- grace periods -----------------------------------------------------------------------------
@@ -283,7 +300,9 @@ class DirectoryWorker:
         collector, storage, survey = self.collector, self.collector.storage, self.sweeper.survey
         if survey is None:
             raise CompactionStoppedError
-        goal = self._choose_goal()
+        # A shortage uses up the headroom, so that any amount of garbage will be worth its compaction.
+        state = self.state
+        goal = state and planner.choose_goal(self._shared.policy, replace(state, garbage_bytes=None))
         ratio = 0.0 if goal is None else goal.ratio
         logs = [] if for_index else [*(each.usage for each in self._candidates()), *survey.open_logs]
         returning_bytes = shortage.returning_bytes(
@@ -342,7 +361,7 @@ class DirectoryWorker:
         agenda = self._agenda
         assert agenda.running is not None
         goal = agenda.running.goal
-        if sources := self._choose_sources(goal):
+        if sources := self._choose_sources(goal) or self._choose_merge():
             await self._compact(Compaction(goal.kind, self.collector.compact(sources)), set(sources))
             return agenda.continue_pass(self.state, now_s(), is_round_queued=self._rounds.is_requested_again)
         remaining = ranking.below(self._candidates(), goal.ratio)
@@ -360,6 +379,12 @@ class DirectoryWorker:
         if self._disks is None:
             return []
         return planner.choose_sources(self._shared.policy, self._disks[0], self._candidates(), goal.ratio)
+
+    def _choose_merge(self) -> list[int]:
+        if self._disks is None or self.sweeper.survey is None:
+            return []
+        smallest = self._agenda.candidates(self.sweeper.survey.smallest)
+        return planner.choose_merge(self._shared.policy, self._disks[0], smallest)
 
     def _fits(self, usage: LogUsage) -> bool:
         return self._disks is not None and planner.fits(self._shared.policy, self._disks[0], usage.live_bytes)

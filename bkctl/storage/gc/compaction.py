@@ -53,6 +53,7 @@ from bkctl.formats import entry_log as fmt
 from bkctl.formats import index as index_format
 from bkctl.formats.entry_log import ScannedEntry
 from bkctl.formats.record_scan import has_crc
+from bkctl.formats.superseded import ALL_LEDGERS
 from bkctl.storage.device.scheduler import STEP_BYTES_MAX
 from bkctl.storage.directory_storage import DirectoryStorage
 from bkctl.storage.fs import Fs, open_file, size_of, suppress_errno
@@ -68,7 +69,7 @@ from bkctl.storage.gc.log_usage import (
     trusted_ledgers_map,
 )
 from bkctl.storage.gc.output_log import OutputLog, Placed, drop_behind
-from bkctl.storage.gc.records import Records
+from bkctl.storage.gc.records import ENTRY_COST_BYTES, Records
 from bkctl.storage.gc.sort_buffer import sort_bytes
 from bkctl.storage.gc.source_check import SourceCheck, accounts_for, detect_digest, find_stray_entry
 from bkctl.storage.gc.source_locator import SourceLocator
@@ -176,6 +177,7 @@ class Compactor:
             for batches in self._readable_entries(log_id):
                 yield from self._move(log_id, source_ids, iter(batches), unknown)
             yield from self._sync_locations()
+            self._note_moved(log_id, () if log_id in self._usage.damaged else source_ids)
             self._unlink_markers(log_id, source_ids)
             # The sources are kept. The next compaction deletes them if they have no live entries.
 
@@ -234,6 +236,7 @@ class Compactor:
             # Also without a move, because a concurrent deletion may have made the sources dead.
             yield from self._sync_locations()
             if done.log_id is not None:
+                self._note_moved(log_id, sources)
                 self._unlink_markers(log_id, sources)
             self._unlink(self._directory / fmt.compacting_name(log_id))
             if sources and self._separate_index:
@@ -243,6 +246,7 @@ class Compactor:
         for source in sources:
             done.reclaimed_bytes += self._delete(source)
             done.deleted_ids.append(source)
+        self._storage.superseded.save()
         done.reclaimed_bytes -= done.copied_bytes
         return done
 
@@ -270,6 +274,7 @@ class Compactor:
                 copy.discard_from(start)
         if copy.entries:
             copy.finish()
+            self._storage.superseded.add_whole([log_id])  # without markers, no recovery would index it
             self._publish(log_id, sources)
             self._storage.corruption.note_compaction(sources, log_id)
             done.log_id = log_id
@@ -318,19 +323,19 @@ class Compactor:
     def _copy_live_entries(self, source: int, copier: Copier, done: CompactionResult) -> Steps[bool]:
         """Copy the live entries of a source. Return False if it must be kept."""
         path = self._directory / fmt.file_name(source)
-        batches, check = _batches_of(self._fs, path), SourceCheck(source)
-        locator, unindexed = SourceLocator(self._storage), set[int]()
+        lookups = SourceLocator(self._storage).look_ahead(_batches_of(self._fs, path))
+        check, unindexed = SourceCheck(source), set[int]()
         while True:
             try:
-                records = next(batches, None)
+                lookup = next(lookups, None)
             except (CorruptDataError, OSError) as exc:
                 return self._mark_corrupt(source, str(exc), done)
-            if records is None:
+            if lookup is None:
                 break
+            records, locations = lookup[0], lookup[1].result()
             ids, unrepaired = (records.ledger_ids, records.entry_ids), self._storage.corruption.unrepaired
             if unrepaired and not unrepaired.keys().isdisjoint(entry_keys(*ids)):
                 return self._mark_corrupt(source, "it has entries that must be repaired first", done)
-            locations = locator.locate(records)
             alive = check.add(records, locations)
             if len(alive) < len(records):
                 # The copy continues, because these ledgers may be cleared before it ends.
@@ -431,11 +436,13 @@ class Compactor:
 
         def move(first: Placed, waited_s: float) -> None:
             end_s = time.monotonic() + min(_MOVE_SHARE * waited_s, _MOVE_S_MAX)
+            spare_entries = self._step_bytes() // ENTRY_COST_BYTES if storage.io.has_spare_cpu() else 0
             for ledger_ids, entry_ids, positions in chain([first], batches):
                 storage.move_entries(ledger_ids, entry_ids, log_id << 32 | positions, source_ids, changes)
                 if self._unsynced_moves.add(_MOVED_ENTRY_BYTES * len(positions)):
                     storage.sync_locations()
-                if time.monotonic() >= end_s:
+                spare_entries -= len(positions)
+                if spare_entries <= 0 and time.monotonic() >= end_s:
                     return
 
         for batch in batches:
@@ -445,6 +452,11 @@ class Compactor:
     def _sync_locations(self) -> Steps[None]:
         self._unsynced_moves.reset()
         return on_storage_thread(self._storage.thread, lambda _: self._storage.sync_locations())
+
+    def _note_moved(self, log_id: int, sources: Collection[int]) -> None:
+        """Count the sources as garbage instead of their new log, in case they outlast this compaction."""
+        self._storage.superseded.forget(log_id, [ALL_LEDGERS])
+        self._storage.superseded.add_whole(sources)
 
     def _unlink_markers(self, log_id: int, sources: Collection[int]) -> None:
         for source in sources:

@@ -11,6 +11,7 @@ import logging
 import threading
 from collections.abc import Callable, Collection, Sequence
 from contextlib import closing
+from functools import partial
 from pathlib import Path
 
 from bkctl.formats.entry_log import file_name
@@ -18,6 +19,7 @@ from bkctl.storage.directory_storage import DirectoryStorage
 from bkctl.storage.fs import Fs
 from bkctl.storage.gc.compaction import CompactionResult, Compactor, Limits
 from bkctl.storage.gc.log_usage import EntryLogMetadataStore, EntryLogUsage, LogUsage
+from bkctl.storage.gc.source_locator import find_superseded
 from bkctl.storage.gc.steps import Steps
 from bkctl.storage.gc.unindexed import UnindexedRecords
 from bkctl.storage.scrub.uncached import file_size
@@ -73,7 +75,13 @@ class DirectoryCollector:
         """
         if self.usage is None or self._compactor is None:
             self._metadata = self._open_metadata()
-            self.usage = EntryLogUsage(self.directory, self._fs, self._metadata)
+            self.usage = EntryLogUsage(
+                self.directory,
+                self._fs,
+                self._metadata,
+                self.storage.superseded,
+                partial(find_superseded, self.storage),
+            )
             self._compactor = Compactor(
                 self.directory,
                 self._fs,

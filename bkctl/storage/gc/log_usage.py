@@ -17,6 +17,7 @@ Invariants:
 Source: upstream GarbageCollectorThread.extractMetaFromEntryLogs, PersistentEntryLogMetadataMap.
 """
 
+from collections import Counter
 from collections.abc import Callable, Collection, Generator, Iterator, Mapping, MutableMapping, Set
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
@@ -35,6 +36,7 @@ from bkctl.storage.fs import Fs, open_file
 from bkctl.storage.gc.log_ledgers import LogLedgers
 from bkctl.storage.gc.records import Records
 from bkctl.storage.scrub.uncached import is_bad_data
+from bkctl.storage.superseded import SupersededBytes
 
 _MAP_BYTES_MAX = 256 << 20  # enough for ten million ledgers
 _SAMPLE_BYTES = 64 << 10  # the map must list every ledger in this much of the start of the log
@@ -66,10 +68,23 @@ class EntryLogMetadataStore(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class LogUsage:
-    """The bytes of a log's entries, including size fields. `live_bytes` covers undeleted ledgers."""
+    """The bytes of a log's entries, including size fields.
+
+    The bytes of the stored ledgers are divided into `live_bytes` and the estimate `superseded_bytes`.
+    """
 
     total_bytes: int
     live_bytes: int
+    superseded_bytes: int = 0
+
+    @classmethod
+    def of(cls, total_bytes: int, stored_bytes: int, superseded_bytes: int) -> "LogUsage":
+        return cls(total_bytes, stored_bytes - superseded_bytes, superseded_bytes)
+
+    @property
+    def stored_bytes(self) -> int:
+        """The most that a compaction copies, even if the estimate is wrong."""
+        return self.live_bytes + self.superseded_bytes
 
     @property
     def garbage_bytes(self) -> int:
@@ -90,7 +105,17 @@ class EntryLogUsage:
             also in `logs` can be deleted, but not compacted.
     """
 
-    def __init__(self, directory: Path, fs: Fs, store: EntryLogMetadataStore) -> None:
+    def __init__(
+        self,
+        directory: Path,
+        fs: Fs,
+        store: EntryLogMetadataStore,
+        superseded: SupersededBytes,
+        find_superseded: Callable[[int, Records], Mapping[int, int]],
+    ) -> None:
+        """`find_superseded` returns the superseded bytes of each ledger among some records of a log."""
+        self._superseded = superseded
+        self._find_superseded = find_superseded
         self._directory = directory
         self._fs = fs
         self._store = store
@@ -99,7 +124,9 @@ class EntryLogUsage:
         self._large: dict[int, bytes] = {}  # encoded records that are too large for the store
         self._deletions = 0  # value at the last refresh
         self._ledgers = LogLedgers()
-        self._stale: set[int] = set()  # logs whose usage may still count deleted ledgers
+        self._stale: set[int] = (
+            set()
+        )  # logs whose usage may still count deleted ledgers or superseded records
         self.logs: dict[int, LogUsage] = {}
         self.damaged: dict[int, str] = {}
 
@@ -118,11 +145,15 @@ class EntryLogUsage:
             self._recorded = set(self._store.log_ids())
         for log_id in (self._recorded | self.logs.keys() | self.damaged.keys()).difference(closed_ids):
             self.forget(log_id)
-        deleted = deletions != self._deletions
-        if deleted:
+        for log_id in self._superseded.take_changed():
+            if log_id in self.logs:
+                self._stale.add(log_id)
+            elif not self._fs.exists(self._path(log_id)):
+                self._superseded.forget(log_id)
+        if deletions != self._deletions:
             self._stale.update(self._ledgers.take_affected(is_stored))
         for log_id in sorted(closed_ids):
-            due = (deleted and log_id in self._stale) if log_id in self.logs else log_id not in self.damaged
+            due = log_id in self._stale if log_id in self.logs else log_id not in self.damaged
             if not due:
                 continue
             found = self._recorded_metadata(log_id)
@@ -131,6 +162,7 @@ class EntryLogUsage:
                 self._take(found, metadata, is_stored)
             yield 0 if metadata is found else MAP_COST_BYTES
         self._store.sync()
+        self._superseded.save()
         self._deletions = deletions
 
     def bytes_of(self, ledger_ids: Set[int]) -> int:
@@ -140,7 +172,7 @@ class EntryLogUsage:
     def bytes_by_log(
         self, ledger_ids: Set[int], *, reads_maps: bool = False
     ) -> Iterator[tuple[int, dict[int, int]]]:
-        """Yield the id of each log with some of these stored ledgers, and their bytes in it.
+        """Yield the id of each log with some of these stored ledgers, and their live bytes in it.
 
         A log that is too large for a record is included only with `reads_maps`. Raises OSError.
         """
@@ -149,7 +181,8 @@ class EntryLogUsage:
             if found is None and reads_maps:
                 found = _complete(self._read(log_id))
             if found is not None:
-                yield log_id, {i: size for i, size in found.ledger_bytes.items() if i in ledger_ids}
+                sizes = {i: size for i, size in found.ledger_bytes.items() if i in ledger_ids}
+                yield log_id, self._superseded.deduct(log_id, sizes)
 
     def _recorded_metadata(self, log_id: int) -> EntryLogMetadata | None:
         return decode(self._large[log_id]) if log_id in self._large else self._store.get(log_id)
@@ -195,7 +228,10 @@ class EntryLogUsage:
         log_id, live_bytes = metadata.log_id, sum(live.values())
         if metadata is not found or len(live) != len(metadata.ledger_bytes):
             self._record(EntryLogMetadata(log_id, metadata.total_bytes, live_bytes, live))
-        self.logs[log_id] = LogUsage(metadata.total_bytes, live_bytes)
+        self._superseded.forget(log_id, [i for i in self._superseded.ledgers_of(log_id) if i not in live])
+        self.logs[log_id] = LogUsage.of(
+            metadata.total_bytes, live_bytes, self._superseded.among(log_id, live)
+        )
         self._ledgers.put(log_id, live)
         self._stale.discard(log_id)
 
@@ -220,11 +256,20 @@ class EntryLogUsage:
             return False
 
     def _read(self, log_id: int) -> Scan[EntryLogMetadata | None]:
+        superseded = Counter[int]()
+
+        def note_scanned(records: Records) -> None:
+            self._scanned.add(log_id)
+            superseded.update(self._find_superseded(log_id, records))
+
         try:
-            return (yield from scan_metadata(self._fs, self._path(log_id), log_id, self._scanned.add))
+            metadata = yield from scan_metadata(self._fs, self._path(log_id), log_id, note_scanned)
         except (CorruptDataError, OSError) as exc:
             self.mark_corrupt(log_id, str(exc))
             return None
+        self._superseded.raise_to(log_id, superseded)
+        self._superseded.save()  # before the log's record, which prevents another scan
+        return metadata
 
     def _path(self, log_id: int) -> Path:
         return self._directory / fmt.file_name(log_id)
@@ -267,9 +312,9 @@ def read_metadata(fs: Fs, path: Path, log_id: int) -> EntryLogMetadata:
 
 
 def scan_metadata(
-    fs: Fs, path: Path, log_id: int, scanned_log: Callable[[int], None] = lambda _: None
+    fs: Fs, path: Path, log_id: int, on_scanned: Callable[[Records], None] = lambda _: None
 ) -> Scan[EntryLogMetadata]:
-    """Return the bytes of each ledger in a log. `scanned_log` is called if its map is unusable.
+    """Return the bytes of each ledger in a log. `on_scanned` receives its records if its map is unusable.
 
     Raises OSError, or CorruptDataError if the log is corrupt.
     """
@@ -278,11 +323,11 @@ def scan_metadata(
         try:
             ledger_bytes, other_bytes = _ledgers_map(read, file_bytes)
         except CorruptDataError:
-            scanned_log(log_id)
             ledger_bytes = scanned = ShardedDict[int]()
             for records in scan_log(read, file_bytes):
                 for ledger_id, size_bytes in records.ledger_bytes().items():
                     scanned[ledger_id] = scanned.get(ledger_id, 0) + size_bytes
+                on_scanned(records)
                 yield records.cost_bytes
         held_bytes = sum(ledger_bytes.values())
         return EntryLogMetadata(log_id, held_bytes + other_bytes, held_bytes, ledger_bytes)

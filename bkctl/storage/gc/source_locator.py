@@ -1,14 +1,31 @@
 """Looks up the records of a closed log in the index, with one lookup for all records of a deleted ledger."""
 
+from collections import deque
+from collections.abc import Iterator
+from concurrent.futures import Future
+
 import numpy as np
 from numpy.typing import NDArray
 
+from bkctl.errors import CorruptDataError
 from bkctl.formats.index import entry_key_range
 from bkctl.storage.directory_storage import DirectoryStorage
 from bkctl.storage.gc.records import Records
 from bkctl.storage.index.keys import NOT_INDEXED
 
 _PROBED_ENTRIES_MIN = 8  # per batch; fewer are cheaper to look up together with other ledgers
+_LOOKUPS_AHEAD = 2  # one runs while the other is in transit
+
+Lookup = tuple[Records, Future[NDArray[np.int64]]]
+
+
+def find_superseded(storage: DirectoryStorage, log_id: int, records: Records) -> dict[int, int]:
+    """Return each ledger's bytes among the records that a readable index locates elsewhere."""
+    try:
+        locations = SourceLocator(storage).locate(records)
+    except (OSError, CorruptDataError):  # which is no fault of the log
+        return {}
+    return records.select((locations != NOT_INDEXED) & ~records.are_at(log_id, locations)).ledger_bytes()
 
 
 class SourceLocator:
@@ -17,6 +34,18 @@ class SourceLocator:
     def __init__(self, storage: DirectoryStorage) -> None:
         self._storage = storage
         self._is_absent: dict[int, bool] = {}
+
+    def look_ahead(self, batches: Iterator[Records]) -> Iterator[Lookup]:
+        """Yield each batch with the future of `locate`. Raises only the errors of `batches`.
+
+        On a fast device that no adds need, the index process works on the next batches meanwhile.
+        """
+        pending, io = deque[Lookup](), self._storage.io
+        for records in batches:
+            pending.append((records, self._storage.read_pool.submit(self.locate, records)))
+            while len(pending) > (_LOOKUPS_AHEAD if io.has_spare_cpu() and len(records) > 1 else 0):
+                yield pending.popleft()
+        yield from pending
 
     def locate(self, records: Records) -> NDArray[np.int64]:
         """Return the location of each record, or NOT_INDEXED. Raises OSError, CorruptDataError."""

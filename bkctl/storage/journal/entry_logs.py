@@ -24,7 +24,7 @@ import errno
 import logging
 import os
 from array import array
-from collections.abc import Callable, Container, Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -93,14 +93,9 @@ class JournalLogs:
         """The ids of the entry logs that are still journal files."""
         return {journal_log.log_id for journal_log in self._logs.values()}
 
-    def open_ledger_bytes(self) -> list[LedgerBytes]:
-        """Return a snapshot of the ledgers in each of these logs."""
-        return [journal_log.ledger_bytes.copy() for journal_log in self._logs.values()]
-
-    def has_deleted_ledgers(self, stored: Container[int]) -> bool:
-        """Return whether one of these logs holds entries of a ledger that is not in `stored`."""
-        held = (ledger_id for journal_log in self._logs.values() for ledger_id in journal_log.ledger_bytes)
-        return any(ledger_id not in stored for ledger_id in held)
+    def open_ledger_bytes(self) -> dict[int, LedgerBytes]:
+        """Return a snapshot of the ledgers in each of these logs, by log id."""
+        return {each.log_id: each.ledger_bytes.copy() for each in self._logs.values()}
 
     def note_meta_record(self, journal_id: int, offset: int) -> None:
         """Record the position of a non-entry record. Called on the journal thread."""

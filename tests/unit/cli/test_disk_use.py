@@ -57,6 +57,9 @@ def test_all_views_divide_the_disk_alike(b: FillingBookie, terminal: Bkctl) -> N
         assert "a compaction frees" in out
         assert all(len(line) <= WIDTH or str(b.root) in line for line in out.splitlines()), out
     assert len(b.run("gc status").out.splitlines()) == 3  # a pipe gets only the table
+    assert "GARBAGE" not in b.run("gc status").out
+    assert re.search(r"DISK.GARBAGE", b.run("gc status -o wide").out)
+    assert items(b.run(f"gc status {ME} -o json"))[0]["disk_garbage_bytes"] == disk["garbage_bytes"]
 
 
 def test_a_run_does_not_wait_for_a_background_compaction(b: FillingBookie) -> None:

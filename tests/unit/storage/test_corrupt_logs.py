@@ -51,7 +51,7 @@ def put(disk: Disk, ledger_id: int, entry_id: int, digest: DigestType, size_byte
 
 def end_log(disk: Disk) -> None:
     disk.flush()
-    disk.directory._writer.end_log(())
+    disk.directory._writer.end_log()
 
 
 def write_log(disk: Disk, kind: str, digest: DigestType = DigestType.CRC32C) -> None:

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 import click
 import typer
 
-from bkctl.cli.commands.gc.space import describe_result, show_status
+from bkctl.cli.commands.gc.space import PART_COLUMNS, describe_result, show_status, with_parts
 from bkctl.cli.confirm import note, preview
 from bkctl.cli.context import metadata_uri, metadata_uri_to_change
 from bkctl.cli.description import emit_sentences, emit_status
@@ -69,6 +69,7 @@ _COLLECTION_COLUMNS = [
 ]
 _GRACE_COLUMNS = [Column(key, wide=True) for key in ("grace_period_s", "grace_ledgers", "deletions_paused")]
 _COLUMNS = [*_COLLECTION_COLUMNS, *_GRACE_COLUMNS]
+_STATUS_COLUMNS = [*_COLUMNS, *PART_COLUMNS]
 _RUN_COLUMNS = [
     Column("bookie_id"),
     Column("started"),
@@ -84,7 +85,7 @@ def _pause_columns() -> list[Column]:
     return _DELETION_COLUMNS if context is not None and context.params.get("deletions") else _COLUMNS
 
 
-@Traits(watch=True, columns=lambda: _COLUMNS)
+@Traits(watch=True, columns=lambda: _STATUS_COLUMNS)
 def status(bookies: Bookies = None, conf: ConfFile = None) -> None:
     """Show the garbage collection status of all or some bookies.
 
@@ -92,12 +93,13 @@ def status(bookies: Bookies = None, conf: ConfFile = None) -> None:
 
     Each disk is divided into live entries, garbage, replicas that have moved to other bookies, retained
     ledgers, journal, index and other files. The command shows when the garbage will be freed, or what blocks
-    it. A deleted ledger counts as live until its grace period has ended.
+    it. A deleted ledger counts as live until its grace period has ended. In a pipe, `-o wide` adds these
+    parts as the columns disk_live_bytes, disk_garbage_bytes and so on, summed over the disks.
 
     Counters start at 0 when a bookie starts. Apache BookKeeper bookies report fewer fields, and no disks.
     """
     answers = for_each_bookie(metadata_uri(), bookies, conf, _status, everyone=True)
-    show_status(answers.rows, _COLUMNS)
+    show_status([*map(with_parts, answers.rows)], _STATUS_COLUMNS)
     answers.finish()
 
 

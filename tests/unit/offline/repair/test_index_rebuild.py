@@ -19,6 +19,7 @@ from bkctl.offline.repair.locations_rebuild import LocationsRebuild, LocationsRe
 from bkctl.storage.fs import OsFs
 from bkctl.storage.gc.log_usage import EntryLogUsage
 from bkctl.storage.index import EntryLogMetadataIndex, LocationsIndex
+from bkctl.storage.superseded import SupersededBytes
 from bkctl.types import DigestType
 from tests.support.collection import run_to_end
 from tests.unit.offline.bookie_disks import changed_ledgers, untouched
@@ -319,7 +320,7 @@ def test_a_log_of_a_ledger_that_came_back_is_not_taken_for_dead(tmp_path: Path) 
 
     def live_bytes(stored: set[int]) -> int:
         store = EntryLogMetadataIndex.open(current / "metadata-cache")
-        usage = EntryLogUsage(current, OsFs(), store)
+        usage = EntryLogUsage(current, OsFs(), store, SupersededBytes(OsFs(), current), lambda *_: {})
         run_to_end(usage.refresh([0], stored.__contains__, 0))
         store.close()
         return usage.logs[0].live_bytes

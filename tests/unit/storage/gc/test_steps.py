@@ -50,7 +50,7 @@ def scattered(path, ledgers, flushes):
             disk.add(ledger_id, *range(first, first + piece))
         disk.flush()
     disk.delete(0)
-    disk.directory.closed_log_ids(end_newest=True)
+    disk.directory.closed_log_ids(ending=disk.logs())
     return disk, flushes * piece
 
 

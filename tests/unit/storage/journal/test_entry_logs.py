@@ -106,9 +106,8 @@ async def test_a_log_that_is_still_a_journal_file_is_not_offered_for_garbage_col
         logs = directory.journal_logs
         assert logs is not None
         assert directory.closed_log_ids() == []
-        assert not logs.has_deleted_ledgers(directory.ledgers)
+        assert [*logs.open_ledger_bytes()[0]] == [1]
         directory.delete_ledger(1)
-        assert logs.has_deleted_ledgers(directory.ledgers)
         await bookie.checkpointer.end_journal_logs()
         assert directory.closed_log_ids() == [0]
 
