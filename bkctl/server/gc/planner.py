@@ -47,7 +47,10 @@ _HEADROOM_PER_COLLECTION = 1 / 3  # the share that adds may use before deleted l
 _IDLE_FACTOR = 10  # an early search waits this multiple of the last one's duration, to spare the store
 _URGENT_IDLE_FACTOR = 3
 
-_COPY_COST = 2  # the bytes that may be copied to free one, if there is as much garbage as headroom
+# The bytes that may be copied to free one, if there is as much garbage as headroom. Once the deletions have
+# paused, a further wait saves nothing, and a repair may need the space.
+_COPY_COST, _SETTLED_COPY_COST = 2, 32
+_SETTLED_S = 30.0
 _SMALL_LOG_SHARE = 1 / 16  # of a full log; less is not worth a file
 _TARGET_LOG_SHARE = 1 / 4  # replaces that for merges with useTargetEntryLogSizeForGc
 
@@ -190,6 +193,7 @@ class DirectoryState:
         paused: The kinds that an operator has paused.
         awaits_moved_replicas: Whether moved replicas are being verified, which a compaction would still copy.
         garbage_bytes: The garbage in its entry logs. With None, the pressure alone sets the threshold.
+        since_deletion_s: The time since one of its ledgers was last deleted.
     """
 
     disk: Disk
@@ -200,6 +204,7 @@ class DirectoryState:
     running: Pass | None = None
     awaits_moved_replicas: bool = False
     garbage_bytes: int | None = None
+    since_deletion_s: float = math.inf
 
 
 def choose_goal(policy: GcPolicy, state: DirectoryState) -> Goal | None:
@@ -289,7 +294,8 @@ def worthwhile_ratio(state: DirectoryState) -> float:
     disk = state.disk
     if state.garbage_bytes is None or disk.is_full or disk.headroom_bytes <= 0:
         return urgent_ratio(disk)
-    cost = _COPY_COST * state.garbage_bytes * disk.ledger_directories / disk.headroom_bytes
+    factor = _COPY_COST if state.since_deletion_s < _SETTLED_S else _SETTLED_COPY_COST
+    cost = factor * state.garbage_bytes * disk.ledger_directories / disk.headroom_bytes
     return min(urgent_ratio(disk), cost / (1 + cost))
 
 

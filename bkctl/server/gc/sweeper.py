@@ -77,6 +77,7 @@ class Sweeper:
     Attributes:
         survey: The result of the last sweep, or None before the first.
         cleared_count_at_survey: How many ledgers had been cleared when that sweep began.
+        deletion_s: When a sweep last found that ledgers had been deleted.
         failure: Why the last sweep or clearance did not finish, or "".
         lock: A sweep holds it, and so does each step of a compaction.
     """
@@ -93,6 +94,7 @@ class Sweeper:
     ) -> None:
         self.survey: Survey | None = None
         self.cleared_count_at_survey = 0
+        self.deletion_s, self._deletions = -math.inf, 0
         self.failure = ""
         self.phase = GcPhase.IDLE
         self.lock = asyncio.Lock()
@@ -165,6 +167,8 @@ class Sweeper:
         self.phase = GcPhase.READING_LOGS
         try:
             async with self.lock:
+                if storage.deletions != self._deletions:
+                    self.deletion_s, self._deletions = now_s(), storage.deletions
                 await self._refresh()
                 self.phase = GcPhase.DELETING_LOGS
                 for log_id in await thread.call(self._dead_logs):

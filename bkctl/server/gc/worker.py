@@ -130,6 +130,7 @@ class DirectoryWorker:
             running=self._agenda.running,
             awaits_moved_replicas=self._shared.ledgers.is_verifying,
             garbage_bytes=self.sweeper.survey.garbage_bytes if self.sweeper.survey else None,
+            since_deletion_s=now_s() - self.sweeper.deletion_s,
         )
 
     @property
