@@ -96,7 +96,7 @@ class SupersededBytes:
                     self._replace_rows(sorted(self._rows(), key=itemgetter(2))[fmt.ROWS_MAX // 4 :])
 
     def add_whole(self, log_ids: Collection[int]) -> None:
-        """Record and save that the index locates nothing in these logs."""
+        """Count all records of these logs, and save that."""
         for log_id in log_ids:
             self.raise_to(log_id, {fmt.ALL_LEDGERS: SIZE_BYTES_MAX})
         self.save()

@@ -220,7 +220,7 @@ class GarbageCollector:
         expects_deletions = not self.policy.is_interval_fixed and (
             has_recent_deletions or self._searches.is_running or not self._deleted.has_run
         )
-        expects_deletions |= bool(self._removals.deleted)
+        expects_deletions |= bool(self._removals.deleted) or self._grace.is_deleting
         expects_deletions &= not self._shared.garbage.is_paused
         rates = (
             planner.add_rate_max(

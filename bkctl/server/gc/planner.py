@@ -376,7 +376,8 @@ def add_rate_max(
     rate = _settling_rate(disk, copied_bytes_per_s, is_freeing=is_freeing)
     # Space that is certainly free need only last until the next search, if compactions are that fast.
     horizon_s = max(_COLLECTION_INTERVAL_S_MIN, 2 * disk.log_bytes / copied_bytes_per_s)
-    return max(rate, (disk.headroom_bytes - unchecked_bytes) / horizon_s) / disk.ledger_directories
+    free_bytes = disk.headroom_bytes - unchecked_bytes - _MARGIN_BYTES_MIN  # a peer may exceed its limit
+    return max(rate, free_bytes / horizon_s) / disk.ledger_directories
 
 
 def journal_rate_max(disk: Disk, copied_bytes_per_s: float, unreleased_files: int) -> float:

@@ -274,7 +274,6 @@ class Compactor:
                 copy.discard_from(start)
         if copy.entries:
             copy.finish()
-            self._storage.superseded.add_whole([log_id])  # without markers, no recovery would index it
             self._publish(log_id, sources)
             self._storage.corruption.note_compaction(sources, log_id)
             done.log_id = log_id
@@ -403,9 +402,13 @@ class Compactor:
     def _publish(self, log_id: int, sources: Collection[int]) -> None:
         """Link the finished log under its final name, after the markers that identify its sources."""
         compacting = self._directory / fmt.compacting_name(log_id)
+        unmarked = set(sources)
         with suppress_errno(_NO_LINKS):
             for source in sources:
                 self._fs.link(compacting, self._directory / fmt.compacted_name(log_id, source))
+                unmarked.remove(source)
+        if unmarked:  # after an interruption, only their compaction can find out which of them are garbage
+            self._storage.superseded.add_whole([log_id, *unmarked])
         self._link_or_rename(compacting, self._directory / fmt.file_name(log_id))
         self._fs.fsync_dir(self._directory)
 

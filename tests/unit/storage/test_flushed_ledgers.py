@@ -9,10 +9,11 @@ import pytest
 
 import bkctl.storage.flushed_ledgers  # noqa: F401  (registers the Python form)
 from bkctl import native
-from bkctl.formats.index import entry_key
+from bkctl.formats.index import LedgerData, entry_key
 from bkctl.native.ledger_state import LedgerState
 from bkctl.runtime.sharded_dict import ShardedDict
 from bkctl.storage.index.keys import KEY
+from bkctl.storage.ledger_descriptor import Descriptor
 
 
 class Ledger(LedgerState):
@@ -62,3 +63,16 @@ def test_random_flushes_agree_with_the_reference(loops: Any, seed: int) -> None:
 def test_invalid_arguments_are_rejected(loops: Any, key_bytes: int, shards: object) -> None:
     with pytest.raises((ValueError, TypeError, AttributeError, ZeroDivisionError, struct.error)):
         loops.note_flushed(np.zeros(key_bytes, np.uint8), shards, set(), False)
+    with pytest.raises((ValueError, TypeError, AttributeError, ZeroDivisionError, struct.error)):
+        loops.flag_repeated(np.zeros(key_bytes, np.uint8), shards, set())
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_only_entries_that_may_be_indexed_are_flagged(loops: Any, seed: int) -> None:
+    draw, ledgers = random.Random(seed), ShardedDict[Any]()
+    for ledger_id in draw.sample(range(30), 25):
+        ledger = ledgers[ledger_id] = Descriptor(None, ledger_id, LedgerData(False, b""))
+        ledger.flushed_entry_id, ledger.initial_entry_id = draw.randrange(-1, 9), draw.choice((None, -1, 5))
+    ids = sorted({(draw.randrange(30), draw.choice((*range(12), 2**63 - 1))) for _ in range(60 * seed)})
+    flags = loops.flag_repeated(np.array([entry_key(*each) for each in ids], KEY), ledgers.parts, {3})
+    assert [*flags] == [i != 3 and i in ledgers and ledgers[i].may_be_indexed(entry) for i, entry in ids]

@@ -1,6 +1,7 @@
 """The planner's rules, checked on generated disks, logs and settings."""
 
 import math
+import random
 from dataclasses import replace
 from itertools import pairwise
 
@@ -194,3 +195,48 @@ def test_journal_backups_leave_space_for_two_more_files_without_pressure(total_b
     assert free_bytes < total_bytes
     assert replace(disk, usable_bytes=free_bytes - 2 * disk.journal_bytes).pressure == 0
     assert (disk.journal_bytes == 2 * GIB) == (total_bytes >= (TIB if len(roles) > 1 else 100 * GIB))
+
+
+@given(st.floats(0.81, 0.94), st.integers(0, TIB), st.integers(0, TIB))
+def test_the_early_threshold_follows_the_garbage(usage, garbage_bytes, more_bytes):
+    def ratio(size_bytes, since_s=0):
+        return goal_at(usage, garbage_bytes=size_bytes, since_deletion_s=since_s).ratio
+
+    assert ratio(garbage_bytes) <= ratio(garbage_bytes + more_bytes) <= ratio(None) == ratio(TIB)
+    assert ratio(garbage_bytes) <= ratio(garbage_bytes, math.inf)
+    assert ratio(MIB, math.inf) < 0.01
+
+
+@pytest.mark.parametrize(
+    ("usage", "request_kinds", "is_ended"),
+    [
+        (LogUsage(4 * MIB, MIB), [], False),
+        (LogUsage(4 * MIB, MIB), [MAJOR], True),
+        (LogUsage(4 * MIB, 0), [], True),
+        (LogUsage(400 * MIB, 100 * MIB), [], True),
+        (LogUsage(900 * MIB, 800 * MIB), [], False),
+    ],
+)
+def test_a_log_ends_early_only_for_a_worthwhile_gain(usage, request_kinds, is_ended):
+    state = planner.DirectoryState(disk_of(0.86), disk_of(0.86), JUST_RUN, request=Request(request_kinds))
+    assert planner.should_end_log(DEFAULT, state, usage, includes_all=False) == is_ended
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_merges_leave_few_small_logs_and_copy_each_byte_only_a_few_times(seed):
+    draw, disk, logs, copied_bytes = random.Random(seed), disk_of(0.5), {}, 0
+    for log_id in range(300):
+        logs[log_id] = LogUsage(*[int(2 ** draw.uniform(10, 10 + 6 * seed))] * 2)
+        while sources := planner.choose_merge(DEFAULT, disk, ranking.smallest(logs)):
+            assert planner.choose_merge(DEFAULT, disk_of(0.96), ranking.smallest(logs)) == []
+            size_bytes = sum(logs.pop(each).total_bytes for each in sources)
+            logs[sources[0]] = LogUsage(size_bytes, size_bytes)
+            copied_bytes += size_bytes
+        assert sum(each.total_bytes < disk.log_bytes / 16 for each in logs.values()) <= 12
+    assert copied_bytes < 8 * sum(each.total_bytes for each in logs.values())
+
+
+def test_a_late_disk_check_ends_the_faster_rate_of_adds():
+    disk = disk_of(0.9, 2 * GIB)
+    rates = [planner.add_rate_max(DEFAULT, disk, 1e9, is_freeing=True, unchecked_bytes=n) for n in (0, GIB)]
+    assert rates == [4 * (disk.headroom_bytes - MIB), disk.headroom_bytes]

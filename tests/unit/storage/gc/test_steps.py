@@ -99,8 +99,9 @@ def test_a_log_without_a_map_is_scanned_in_steps(tmp_path):
 
 @pytest.mark.system
 def test_after_a_long_wait_for_the_storage_thread_more_entries_are_moved_at_once(tmp_path):
-    def storage_calls(waited_s):
-        disk, _ = scattered(tmp_path / str(waited_s), 20, flushes=60)
+    def storage_calls(waited_s, *, is_idle=False):
+        disk, _ = scattered(tmp_path / f"{waited_s}-{is_idle}", 20, flushes=60)
+        disk.directory.io.has_spare_cpu = lambda: is_idle
         submit, now_s, calls = disk.directory.thread.submit, 0, 0
 
         def submit_behind_a_flush(call):
@@ -115,6 +116,7 @@ def test_after_a_long_wait_for_the_storage_thread_more_entries_are_moved_at_once
         return calls
 
     assert storage_calls(0) > storage_calls(2) == 3  # the new id, one move and the sync
+    assert storage_calls(0, is_idle=True) == 3
 
 
 def test_the_memory_for_sorting_tiny_entries_counts_towards_the_limit():
