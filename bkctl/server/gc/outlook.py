@@ -75,7 +75,7 @@ class _Setting:
 
 
 def outlook_of(policy: GcPolicy, state: DirectoryState, known: Circumstances) -> Outlook:
-    state = replace(state, awaits_moved_replicas=False)
+    state = replace(state, awaits_moved_replicas=False, since_deletion_s=math.inf)
     found = next(_obstacles(policy, state, known), None)
     obstacle = _describe_settings(found, state, known) if isinstance(found, _Setting) else found
     return replace(_next_compaction(policy, state, known), obstacle=obstacle)
@@ -138,7 +138,9 @@ def _compaction_obstacle(
     policy: GcPolicy, state: DirectoryState, known: Circumstances
 ) -> Obstacle | _Setting | None:
     disk = state.disk
-    wanted = _logs_below(known.survey, planner.worthwhile_ratio(state) if disk.pressure else _USUAL_RATIO)
+    wanted = _logs_below(
+        known.survey, planner.worthwhile_ratio(policy, state) if disk.pressure else _USUAL_RATIO
+    )
     if not wanted:
         return None
     goal = planner.choose_goal(policy, state)

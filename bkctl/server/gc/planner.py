@@ -221,7 +221,7 @@ def choose_goal(policy: GcPolicy, state: DirectoryState) -> Goal | None:
         return None
     for kind in allowed:
         if may_run_early(policy, kind, state.disk):
-            ratio = min(worthwhile_ratio(state), ratio_of(policy, kind, state.disk))
+            ratio = min(worthwhile_ratio(policy, state), ratio_of(policy, kind, state.disk))
             return Goal(kind, ratio, is_scheduled=False)
     return None
 
@@ -286,7 +286,7 @@ def urgent_ratio(disk: Disk) -> float:
     return low + (high - low) * disk.pressure if disk.pressure else 0.0
 
 
-def worthwhile_ratio(state: DirectoryState) -> float:
+def worthwhile_ratio(policy: GcPolicy, state: DirectoryState) -> float:
     """Return `urgent_ratio`, lowered so that the cost of freeing a byte follows the garbage per headroom.
 
     A steady load thus divides the spare space between both, and negligible garbage causes no copies.
@@ -294,7 +294,8 @@ def worthwhile_ratio(state: DirectoryState) -> float:
     disk = state.disk
     if state.garbage_bytes is None or disk.is_full or disk.headroom_bytes <= 0:
         return urgent_ratio(disk)
-    factor = _COPY_COST if state.since_deletion_s < _SETTLED_S else _SETTLED_COPY_COST
+    can_wait = state.since_deletion_s < _SETTLED_S and policy.rate is None  # a fixed rate cannot catch up
+    factor = _COPY_COST if can_wait else _SETTLED_COPY_COST
     cost = factor * state.garbage_bytes * disk.ledger_directories / disk.headroom_bytes
     return min(urgent_ratio(disk), cost / (1 + cost))
 
