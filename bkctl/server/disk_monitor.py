@@ -366,7 +366,7 @@ def newly_full(settings: BookieSettings, reports: Collection[DirectoryReport]) -
     """Return the directories that accept adds, but would be full with these settings."""
 
     def is_full(report: DirectoryReport) -> bool:
-        reserve = sum(reserve_bytes(settings, each.role) for each in reports if each.device == report.device)
+        reserve = reserve_bytes(settings, [each.role for each in reports if each.device == report.device])
         is_above = report.role is not DirectoryRole.JOURNAL and report.usage > settings.disk_usage_max
         return is_above or report.usable_bytes < reserve
 

@@ -26,7 +26,7 @@ pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]
 
 MIB = 1 << 20
 VOLUME_MIB = 300
-AT_THE_RESERVE_MIB, BELOW_THE_RESERVE_MIB = 160, 110  # of free space; the reserve is 168 MiB
+AT_THE_RESERVE_MIB, BELOW_THE_RESERVE_MIB = 120, 70  # of free space; the reserve is 128 MiB
 OPEN_LEDGER, TAIL_ENTRIES = "1000", 3
 
 

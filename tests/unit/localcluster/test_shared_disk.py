@@ -80,7 +80,7 @@ def test_the_doctor_agrees_before_the_first_start(standalone, leave_free, shared
 
 
 def test_the_doctor_requires_the_reserve_before_the_first_start(standalone, leave_free):
-    leave_free(150 * MIB)  # enough for each directory alone
+    leave_free(110 * MIB)  # enough for each directory alone
     settings = load_bookie_settings(standalone.conf, {})
     checks = check_disks(directory_facts(settings), settings)
     assert sum("below the reserve" in check.detail for check in checks) == 2
