@@ -231,6 +231,7 @@ class Cluster:
         pid = self.b2.bookie("MainPID")
         self.b2.run(_REMOVE_DISK, "root")
         wait_until(self._offline, "the directory is offline")
+        self.b2.run("systemctl reload bookie", "root")
         assert self.b2.bookie("MainPID") == pid
         self.b2.run("sudo systemctl restart bookie")
         self._return_disk(self.b2)

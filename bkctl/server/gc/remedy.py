@@ -30,8 +30,8 @@ def describe_remedy(settings: BookieSettings, bookie_id: str, sufficient: Mappin
         by_file[str(_file_of(settings, key))][key] = value
     commands = [
         *(
-            f"bkctl bookie config set {_assignments(by_file[file])} -c {shlex.quote(file)}"
-            for file in by_file
+            f"bkctl bookie config set {_assignments(its)} -c {shlex.quote(file)}"
+            for file, its in by_file.items()
         ),
         f"bkctl bookie config reload {bookie_id}",
     ]

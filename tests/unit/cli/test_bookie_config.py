@@ -7,10 +7,12 @@ from typing import Any
 import pytest
 import yaml
 
+from bkctl.admin.rpc.service import AdminService
 from bkctl.config.bookie import load_bookie_settings
-from bkctl.errors import BadInputError
+from bkctl.errors import BadInputError, RefusedError
 from bkctl.formats.properties import with_value
 from tests.unit.cli.conftest import Bkctl
+from tests.unit.cli.threaded_bookie import ThreadedBookie
 
 FILE = """# the cluster
 metadataServiceUri = zk://b1:2181/ledgers
@@ -175,3 +177,32 @@ def test_the_value_from_which_auto_starts_is_a_difference(bkctl: Bkctl, conf: Pa
     conf.write_text("compactionRate=1000\ngcWaitTime=Auto\n")
     (row,) = run(bkctl, 10, "diff", "-c", str(conf))
     assert (row["key"], row["value"], row["other"]) == ("compactionRate", "1000", "auto")
+
+
+@pytest.mark.system
+def test_an_earlier_release_is_described_correctly_and_needs_a_restart(bkctl, uri, tmp_path, monkeypatch):
+    describe = AdminService.describe
+
+    async def describe_as_before(service, request):
+        description = await describe(service, request)
+        description.version = "0.6.0"
+        for setting in description.settings:
+            setting.ClearField("automatic")
+        return description
+
+    async def reject(_service, _request):
+        raise RefusedError("the service does not support this request")
+
+    monkeypatch.setattr(AdminService, "describe", describe_as_before)
+    monkeypatch.setattr(AdminService, "reload_config", reject)
+    bookie = ThreadedBookie(uri, tmp_path)
+    try:
+        keys = "compactionRate", "gcWaitTime", "dbStorage_readAheadCacheMaxSizeMb"
+        rows = run(bkctl, 0, "get", *keys, "--bookie", "bookie-1", "-u", uri)
+        assert [row["value"] for row in rows] == ["auto", "600000", "64"]
+        assert (
+            "0.6.0, which reads its settings only"
+            in bkctl("bookie", "config", "reload", "--all", "-u", uri).err
+        )
+    finally:
+        bookie.end()
