@@ -14,7 +14,6 @@ include names and metadata that users chose.
 import json
 import shutil
 import sys
-import textwrap
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import TextIO
@@ -23,7 +22,7 @@ from bkctl.cli.options import global_options
 from bkctl.cli.render import Column, Row, colored, emit, is_for_people, use_color
 from bkctl.cli.result_ids import noting_ids
 from bkctl.cli.rows.options import has_row_options
-from bkctl.runtime.text import one_line
+from bkctl.runtime.text import one_line, wrap_text
 
 _INDENT = "  "
 _TEXT_WIDTH_MIN = 20  # on a narrower terminal, wrapping would leave one word on each line
@@ -166,13 +165,7 @@ def _wrapped(line: Line, prefix: str, stream: TextIO) -> Iterator[str]:
             )
         return
     text, colors = (line, {}) if isinstance(line, str) else (line.text, line.colors)
-    pieces = textwrap.wrap(
-        one_line(text),
-        width,
-        subsequent_indent=_INDENT,
-        break_long_words=False,  # so that paths and ids can be copied
-        break_on_hyphens=False,
-    )
+    pieces = wrap_text(one_line(text), width, "", _INDENT)
     for number, piece in enumerate(pieces):
         if use_color(stream, global_options().color):
             for word, color in colors.items():

@@ -9,10 +9,10 @@ printed below their row:
 """
 
 import re
-import textwrap
 from collections.abc import Iterator, Sequence
 
 from bkctl.formats.long_names import Shortener
+from bkctl.runtime.text import wrap_text
 
 _GAP = 2
 _INDENT = "  "
@@ -55,13 +55,11 @@ class NarrowTable:
         for index, cell in enumerate(cells):
             if index not in self._beside and cell != "-":
                 title = "" if self._titles[index] == "TEXT" else f"{self._titles[index].lower()}: "
-                yield from textwrap.wrap(
+                yield from wrap_text(
                     title + self._cell(index, cell, self._room - len(_INDENT * 2)),
                     self._room,
-                    initial_indent=_INDENT,
-                    subsequent_indent=_INDENT * 2,
-                    break_long_words=False,  # so that commands can be copied
-                    break_on_hyphens=False,
+                    _INDENT,
+                    _INDENT * 2,
                 )
 
     def _arranged(self, columns: Sequence[Sequence[str]]) -> tuple[list[int], int]:

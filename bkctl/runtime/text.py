@@ -6,6 +6,7 @@ could move the cursor, rename the window or reverse a line.
 
 import codecs
 import re
+import textwrap
 from collections.abc import Collection
 from itertools import islice, pairwise
 
@@ -123,3 +124,24 @@ def first_of(items: Collection[object], limit: int) -> str:
 def format_range(first: int, last: int) -> str:
     """Format an inclusive range of ids as `1-3`, or as `7` if it has only one."""
     return str(first) if first == last else f"{first}-{last}"
+
+
+def wrap_text(text: str, width: int, first: str, margin: str) -> list[str]:
+    """Wrap an escaped line so that its paths, its ids and its commands in backticks can still be pasted."""
+
+    def join_quoted(command: re.Match[str]) -> str:
+        return re.sub("'.*?'", lambda quoted: quoted[0].replace(" ", "\0"), command[0])
+
+    text, commands = re.subn("`bkctl .*?`", join_quoted, text)
+    lines = textwrap.wrap(
+        text,
+        max(1, width - 2) if commands else width,
+        initial_indent=first,
+        subsequent_indent=margin,
+        break_long_words=False,
+        break_on_hyphens=False,
+    )
+    if not commands:
+        return lines
+    continued = re.sub(r"`bkctl\s[^`]*`", lambda command: command[0].replace("\n", " \\\n"), "\n".join(lines))
+    return continued.replace("\0", " ").split("\n")

@@ -1,6 +1,8 @@
 """Counts with their nouns."""
 
-from bkctl.runtime.text import count_of, first_of
+import shlex
+
+from bkctl.runtime.text import count_of, first_of, wrap_text
 
 
 def test_only_a_count_of_one_is_singular():
@@ -16,3 +18,14 @@ def test_only_the_items_beyond_the_limit_are_counted():
         "0, 1 and 1 more",
         "0, 1 and 1,200 more",
     ]
+
+
+def test_a_wrapped_command_can_be_pasted_at_any_width():
+    command = "bkctl bookie config set a=auto b=auto -c '/my own/file' && bkctl bookie config reload b1"
+    for width in range(20, 130):
+        lines = wrap_text(f"on the bookie's machine, run `{command}`; then wait a while", width, "", "  ")
+        before, shown, after = "\n".join(lines).split("`")
+        (pasted,) = shown.replace("\\\n", "").splitlines()
+        assert shlex.split(pasted) == shlex.split(command)
+        assert "\\" not in before + after
+        assert max(map(len, lines)) <= width

@@ -240,7 +240,7 @@ def set_(
     emit("SettingChangeList", rows, _CHANGE_COLUMNS)
     if any(key in RELOADABLE for key in wanted):
         note(
-            f"to apply this to a running bookie, run 'bkctl bookie config reload -c {shlex.quote(str(conf))}'"
+            f"to apply this to a running bookie, run: bkctl bookie config reload -c {shlex.quote(str(conf))}"
         )
     if others := [key for key in wanted if key not in RELOADABLE]:
         note(f"a running bookie applies {', '.join(others)} at its next start")
