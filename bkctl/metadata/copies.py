@@ -32,7 +32,7 @@ class SpaceClaims:
     def __init__(self, tree: MetadataTree, root: str, number: int) -> None:
         """`number` distinguishes the owners that share a session."""
         self._tree = tree
-        self._base = f"{timeline_path(root)}/claims"
+        self._base = _claims_path(root)
         self._number = number
         self._published: tuple[str, bytes] | None = None  # the data is empty while a write is in doubt
         self._withdrawal: asyncio.Task[None] | None = None
@@ -148,6 +148,16 @@ class CopyRecords:
                 elif data != node.data:
                     await self._tree.set(path, data, node.stat.version)
                 return
+
+
+async def read_claims(tree: MetadataTree, root: str) -> list[dict[str, int]]:
+    """Return the claims of each owner. Raises MetadataStoreError."""
+    path = _claims_path(root)
+    return [*(await _read_all(tree, path, await tree.child_names(path))).values()]
+
+
+def _claims_path(root: str) -> str:
+    return f"{timeline_path(root)}/claims"
 
 
 def _key(bookie_id: BookieId, position: Position) -> str:

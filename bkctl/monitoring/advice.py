@@ -41,7 +41,7 @@ class StoppedBookies:
         if problem.code == "REPLICATION_BLOCKED":
             unreadable = unreadable_ledgers(snapshot)
             return not unreadable or any(each in self.bookie_ids for each in unreadable[0].missing)
-        if problem.code == "TOO_FEW_WRITABLE":
+        if problem.code in ("TOO_FEW_WRITABLE", "REPAIRS_LACK_SPACE"):
             return True
         return problem.code in _ALL_STOPPED_CODES and self.are_all(snapshot)
 

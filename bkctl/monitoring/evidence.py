@@ -54,6 +54,8 @@ class Evidence(enum.Enum):
     OPEN_LEDGERS = ("TOO_FEW_WRITABLE",)
     STREAMS = ("LEDGERS_PARTIALLY_SEEN", "STREAM_LEDGER_MISSING")
     REPLICAS = ("LEDGERS_UNDERREPLICATED", "REPLICATION_BLOCKED")
+    REPAIR_SPACE = ("REPAIRS_LACK_SPACE",)
+    SPARE_SPACE = ("SPARE_SPACE_LOW",)
     SESSIONS = ("BOOKIE_LOST",)
     RESPONSES = (
         "BOOKIE_IDENTITY_MISMATCH",
@@ -127,6 +129,10 @@ def _missing_from_cluster(evidence: Evidence, snapshot: Snapshot) -> str:
             return "the state of the metadata store was not read"
         case Evidence.AUTORECOVERY if snapshot.replication.value is None or snapshot.replication.error:
             return "the state of autorecovery was not read"
+        case Evidence.REPAIR_SPACE | Evidence.SPARE_SPACE if not snapshot.space_forecast.complete:
+            return "not all ledgers and bookies have been checked"
+        case Evidence.SPARE_SPACE if snapshot.space_forecast.repairs.needed_bytes:
+            return "repairs are pending"
         case Evidence.OPEN_LEDGERS if not snapshot.count("rw"):
             return "no bookie is writable"
         case Evidence.REPLICAS if under_replicated(snapshot) is None:

@@ -39,6 +39,7 @@ from bkctl.monitoring.sources.api import hosts_of
 from bkctl.monitoring.sources.obstacles import cause_of
 from bkctl.monitoring.under_replication import (
     describe_replication,
+    describe_space,
     ledgers_on,
     under_replicated,
     unreadable_ledgers,
@@ -84,6 +85,7 @@ def find_problems(snapshot: Snapshot) -> tuple[Problem, ...]:
         found += _check_extension(bookie)
         found += _check_security(bookie, snapshot.taken_ms)
         found += _check_directory_states(bookie, snapshot.replication.value)
+    found += _check_space(snapshot)
     found += _check_slow_disks(snapshot.bookies)
     found += _check_versions(snapshot)
     return sort_by_severity(found)
@@ -199,8 +201,6 @@ def _lost_text(bookie_id: str, snapshot: Snapshot) -> str:
 
 
 def _check_bookie(bookie: Bookie, snapshot: Snapshot) -> Iterator[Problem]:
-    from bkctl.monitoring.space_health import describe_nearly_full
-
     def problem(code: str, severity: Severity, text: str) -> Problem:
         return Problem(code, severity, bookie.bookie_id, text)
 
@@ -226,10 +226,8 @@ def _check_bookie(bookie: Bookie, snapshot: Snapshot) -> Iterator[Problem]:
     if used >= DISK_WARNING_RATIO:
         severity = Severity.ERROR if used >= DISK_ERROR_RATIO else Severity.WARNING
         yield problem("DISK_NEARLY_FULL", severity, f"{used:.0%} of its ledger directories are used")
-    elif statistics is not None and (nearly_full := describe_nearly_full(statistics)):
-        yield problem("DISK_NEARLY_FULL", Severity.WARNING, nearly_full)
     if bookie.statistics.value is not None:
-        for code, severity, text in _check_statistics(bookie.statistics.value):
+        for code, severity, text in _check_statistics(bookie.statistics.value, used):
             yield problem(code, severity, text)
     if bookie.statistics.error is not None:
         yield from _unchecked_bookie(bookie, strip_bookie_prefix(bookie.statistics.error, bookie.bookie_id))
@@ -326,9 +324,11 @@ def _check_disks(statistics: BookieStatistics) -> Iterator[tuple[str, Severity, 
         yield "DISK_UNRELIABLE", Severity.WARNING, unreliable
 
 
-def _check_statistics(statistics: BookieStatistics) -> Iterator[tuple[str, Severity, str]]:
-    from bkctl.monitoring.space_health import describe_obstacles, describe_pause
+def _check_statistics(statistics: BookieStatistics, used_ratio: float) -> Iterator[tuple[str, Severity, str]]:
+    from bkctl.monitoring.space_health import describe_nearly_full, describe_obstacles, describe_pause
 
+    if used_ratio < DISK_WARNING_RATIO and (nearly_full := describe_nearly_full(statistics)):
+        yield "DISK_NEARLY_FULL", Severity.WARNING, nearly_full
     yield from _check_disks(statistics)
     yield from check_bottlenecks(statistics.bottlenecks)
     if statistics.gc.kept_logs:
@@ -446,6 +446,17 @@ def _check_under_replication(snapshot: Snapshot) -> Iterator[Problem]:
     if not any(marker.obstacle for marker in replication.marks):
         for problem in _check_obstacles(tuple(unreadable_ledgers(snapshot)), complete=False):
             yield _without_markers(problem, snapshot)
+
+
+def _check_space(snapshot: Snapshot) -> Iterator[Problem]:
+    """Report a lack of space for re-replication. Like `_without_markers`, it never changes the exit code."""
+    forecast, replication = snapshot.space_forecast, snapshot.replication.value
+    if replication is not None and forecast.repairs.missing_bytes:
+        text = describe_space(forecast)
+        problem = Problem("REPAIRS_LACK_SPACE", Severity.WARNING, "", text, "LEDGERS_UNDERREPLICATED")
+        yield problem if replication.mark_count else _without_markers(problem, snapshot)
+    if forecast.loss is not None and forecast.loss.missing_bytes:
+        yield Problem("SPARE_SPACE_LOW", Severity.INFO, "", describe_space(forecast))
 
 
 def _without_markers(problem: Problem, snapshot: Snapshot) -> Problem:

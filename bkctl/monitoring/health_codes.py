@@ -279,6 +279,23 @@ _ALL = (
         "bkctl bookie list",
     ),
     Explanation(
+        "REPAIRS_LACK_SPACE",
+        Severity.WARNING,
+        "Some lost replicas fit on no bookie that may store them. A bookie cannot store a second replica of "
+        "a ledger, and copies leave bkctl.clientReserveRatio of each disk for clients. Workers complete what "
+        "fits, and continue by themselves when there is space. Restart the lost bookie, add a bookie, delete "
+        "ledgers, or add space on the bookies that the text names.",
+        "bkctl cluster df",
+    ),
+    Explanation(
+        "SPARE_SPACE_LOW",
+        Severity.INFO,
+        "If the bookie with the most data were lost, some of its replicas would fit on no bookie that may "
+        "store them, so their ledgers would stay under-replicated. Nothing has failed yet. Add a bookie, "
+        "delete ledgers, or add space on the bookies that the text names.",
+        "bkctl cluster df",
+    ),
+    Explanation(
         "MARKS_NOT_MOVING",
         Severity.WARNING,
         "A ledger was marked as under-replicated more than an hour ago, and no replication worker is active. "

@@ -10,13 +10,14 @@ from collections import Counter, deque
 from collections.abc import AsyncGenerator, Callable, Collection, Iterable, Sequence
 from dataclasses import dataclass
 from operator import attrgetter
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
-from bkctl.errors import BadInputError, MetadataSerializationError
+from bkctl.errors import BadInputError, MetadataSerializationError, MetadataStoreError
 from bkctl.filters.order import sort_rows
 from bkctl.monitoring.ledger_filter import ledger_test
 from bkctl.monitoring.settings import PollerSettings
 from bkctl.monitoring.snapshot import (
+    Bookie,
     BookieState,
     LedgerCounts,
     LedgerPage,
@@ -25,8 +26,9 @@ from bkctl.monitoring.snapshot import (
     MissingLedger,
     Reading,
     ReplicationMarker,
+    SpaceForecast,
 )
-from bkctl.monitoring.sources.api import ClusterSource, Member, hosts_of
+from bkctl.monitoring.sources.api import ClusterSource, Member, RunningCopies, hosts_of
 from bkctl.monitoring.sources.obstacles import cause_of, find_obstacle
 from bkctl.monitoring.sources.racks import RackCheck, Racks
 from bkctl.monitoring.stream_ledgers import StreamLedgers
@@ -37,6 +39,9 @@ from bkctl.runtime.batches import batched
 from bkctl.runtime.tasks import cancel, wait_for
 from bkctl.runtime.timestamps import now_ms
 from bkctl.types import BookieId, LedgerId, LedgerMetadata, MetadataState
+
+if TYPE_CHECKING:
+    from bkctl.monitoring.space_forecast import ReplicaTally
 
 WINDOW_MAX = 10_000  # limit on a query's offset plus its row count
 
@@ -98,6 +103,7 @@ class LedgerScan:
         self._unreadable: list[ReplicationMarker] = []
         self._exposed: list[ReplicationMarker] = []
         self._by_lost_bookie: dict[str, int] = {}
+        self.tally: ReplicaTally | None = None
         self.missing_stream_ledgers: tuple[MissingLedger, ...] = ()
         self.streams_error = ""
         self.open_rows: deque[LedgerRow] = deque(maxlen=_OPEN_ROWS_MAX)
@@ -143,6 +149,8 @@ class LedgerScan:
         row = ledger_row(ledger_id, metadata, stream)
         if self._registered is not None:
             self._count_missing_replicas(row, metadata, self._registered)
+            if metadata.closed:
+                self._count_bytes(ledger_id, metadata, self._registered)
         if metadata.state is MetadataState.OPEN:
             self.open_rows.append(row)
         if self._matches(row):
@@ -150,6 +158,15 @@ class LedgerScan:
             self._rows.append(row)
             if len(self._rows) > self._keep + _SLACK:
                 self._trim()
+
+    def _count_bytes(
+        self, ledger_id: LedgerId, metadata: LedgerMetadata, registered: frozenset[BookieId]
+    ) -> None:
+        if self.tally is None:
+            from bkctl.monitoring.space_forecast import ReplicaTally
+
+            self.tally = ReplicaTally(registered | self._in_maintenance)
+        self.tally.add(ledger_id, metadata)
 
     def _count_missing_replicas(
         self, row: LedgerRow, metadata: LedgerMetadata, registered: frozenset[BookieId]
@@ -278,6 +295,10 @@ class LedgerScanner:
         self._query = LedgerQuery()
         self._task: asyncio.Task[None] | None = None
         self._due = asyncio.Event()
+        self._tally: ReplicaTally | None = None
+        self._running = RunningCopies()
+        self._is_tally_complete = False
+        self._forecast: tuple[list[tuple[str, str, bool, bool]], SpaceForecast] | None = None
         self.counts: Reading[LedgerCounts] = Reading()
         self.page: Reading[LedgerPage] = Reading()
         limit_ms = settings.scan_ms_max
@@ -305,6 +326,22 @@ class LedgerScanner:
         if self._task is not None:
             self._task.cancel()
         self._task = asyncio.create_task(self._scan_repeatedly(), name="ledger scan")
+
+    def space_forecast(self, bookies: Sequence[Bookie]) -> SpaceForecast:
+        """Compare the last scan with the bookies' capacities.
+
+        The result is kept until the next scan, unless the bookies' conditions change. With later capacities,
+        the copies since the scan would count both as stored and as pending.
+        """
+        if self._tally is None:
+            return SpaceForecast(complete=self._is_tally_complete)
+        key = [(b.bookie_id, b.condition, b.space.value is None, b.statistics.value is None) for b in bookies]
+        if self._forecast is None or self._forecast[0] != key:
+            if self._forecast is not None and self._forecast[1].repairs.needed_bytes:
+                self.scan_soon()
+            found = self._tally.forecast(bookies, self._running, complete=self._is_tally_complete)
+            self._forecast = key, found
+        return self._forecast[1]
 
     def scan_soon(self) -> None:
         """Shorten the pause before the next scan to twice the duration of the last one."""
@@ -337,6 +374,7 @@ class LedgerScanner:
             limit_s = None if longest_ms is None else (1.5 * longest_ms + _SLACK_MS) / 1000
             async with running_time.timeout(limit_s):
                 complete = await self._scan(scan, pause_s)
+                running = await self._running_copies() if scan.tally else RunningCopies()
         except Exception as error:  # any uncaught error would end the background scans permanently
             text = connection_errors.reason(error, late=connection_errors.within(self._settings.timeout_ms))
             now_ms = self._clock()
@@ -345,6 +383,14 @@ class LedgerScanner:
             self.counts, self.page = self.counts.failed(text, now_ms), self.page.failed(text, now_ms)
         else:
             self._publish(scan, complete=complete)
+            self._tally, self._is_tally_complete = scan.tally, complete
+            self._running, self._forecast = running, None
+
+    async def _running_copies(self) -> RunningCopies:
+        try:
+            return await self._source.running_copies()
+        except MetadataStoreError:  # they only refine the forecast, so the scan remains valid
+            return RunningCopies()
 
     async def _scan(self, scan: LedgerScan, pause_s: float) -> bool:
         """Read all ledgers, starting where the last scan stopped. Return whether the scan is complete."""

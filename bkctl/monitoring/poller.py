@@ -190,6 +190,8 @@ class ClusterPoller:
             store=self._readings.get("store"),
             busiest=self._busy.busiest if self.settings.busiest_max else None,
         )
+        if snapshot.bookies and snapshot.counts.error is None and not is_scan_outdated(snapshot):
+            snapshot = replace(snapshot, space_forecast=self.scanner.space_forecast(snapshot.bookies))
         snapshot = replace(snapshot, problems=find_problems(snapshot))
         if self._needs_scan(snapshot):
             self.scanner.scan_soon()
@@ -202,9 +204,9 @@ class ClusterPoller:
         """Return whether the number of under-replicated ledgers has probably changed since the last scan."""
         found = under_replicated(snapshot)
         age_ms = snapshot.counts.age_ms(snapshot.taken_ms) or 0
-        return is_scan_outdated(snapshot) or (
-            found is not None and found.unmarked > 0 and age_ms >= _RESCAN_MS
-        )
+        repairs = snapshot.space_forecast.repairs
+        is_changing = found is not None and (found.unmarked > 0 or repairs.missing_bytes > 0)
+        return is_scan_outdated(snapshot) or (is_changing and age_ms >= _RESCAN_MS)
 
     def _replication(self) -> Reading[Replication]:
         """Return the autorecovery state, with the stream that owns each under-replicated ledger."""

@@ -11,7 +11,13 @@ from bkctl.monitoring.health_codes import EXPLANATIONS
 from bkctl.monitoring.snapshot import Directory, Problem, Snapshot
 from bkctl.monitoring.under_replication import repair_start, unreadable_ledgers
 
-_REPLICATION = ("LEDGERS_UNDERREPLICATED", "REPLICATION_BLOCKED", "MARKS_NOT_MOVING", "WORKER_STUCK")
+_REPLICATION = (
+    "LEDGERS_UNDERREPLICATED",
+    "REPLICATION_BLOCKED",
+    "MARKS_NOT_MOVING",
+    "WORKER_STUCK",
+    "REPAIRS_LACK_SPACE",
+)
 # All ledgers of the bookie are concerned, either as replicas or as candidates for a deletion.
 _WHOLE_BOOKIE = (
     "BOOKIE_LOST", "BOOKIE_UNREACHABLE", "BOOKIE_IDENTITY_MISMATCH", "BOOKIE_READONLY", "DIRECTORY_FULL",
@@ -102,6 +108,10 @@ def _further(problem: Problem, snapshot: Snapshot) -> Iterator[Remedy]:
     code, subject, bookie = problem.code, problem.subject, snapshot.bookie(problem.subject)
     if code == "LEDGERS_UNDERREPLICATED" and repair_start(snapshot).startswith("starts"):
         yield Remedy("skip the delay of the repair", ("autorecovery", "audit"))
+    forecast = snapshot.space_forecast
+    if need := {"REPAIRS_LACK_SPACE": forecast.repairs, "SPARE_SPACE_LOW": forecast.loss}.get(code):
+        for bookie_id in need.full_bookies[:1]:
+            yield Remedy("see what uses the space", ("gc", "status", *literal(bookie_id)))
     if bookie is None:
         return
     store, statistics = snapshot.store.value, bookie.statistics.value

@@ -667,6 +667,63 @@ class Replication:
         return self.auditor is not None
 
 
+@dataclass(frozen=True, slots=True)
+class SpaceNeed:
+    """The disk space that the replacement of some replicas needs. Open ledgers are not included.
+
+    Attributes:
+        needed_bytes: the size of all replicas that can be copied from another one.
+        missing_bytes: the part of that for which the permitted bookies lack space.
+        no_target_bytes: the part for which no writable bookie is permitted, whatever its space.
+        no_source_bytes: the size of the other replicas, which are the last ones of some entries.
+        largest_bytes: the largest replica in `missing_bytes`, which must fit on one bookie.
+        full_bookies: the bookies on which more space would help.
+    """
+
+    needed_bytes: int = 0
+    missing_bytes: int = 0
+    no_target_bytes: int = 0
+    no_source_bytes: int = 0
+    largest_bytes: int = 0
+    full_bookies: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class SpaceForecast:
+    """The space for re-replication, as of the last ledger scan.
+
+    Attributes:
+        repairs: for the replicas of lost bookies and offline directories.
+        fullest_bookie: the bookie with the most bytes of closed ledgers.
+        loss: for its replicas. Both are None while repairs are pending, and without closed ledgers.
+        complete: False if more may be missing, because some ledgers or capacities were not read.
+    """
+
+    repairs: SpaceNeed = SpaceNeed()
+    fullest_bookie: str | None = None
+    loss: SpaceNeed | None = None
+    complete: bool = False
+
+    @property
+    def absorbs_loss(self) -> bool | None:
+        """Whether all replicas of the fullest bookie could be replaced, or None if that is unknown."""
+        if self.loss is None:
+            return None
+        if self.loss.missing_bytes or self.loss.no_target_bytes or self.loss.no_source_bytes:
+            return False
+        return self.complete or None
+
+    def figures(self) -> dict[str, int]:
+        """Return the sizes by their names in JSON and metrics. An incomplete forecast never reports 0."""
+        sizes = {
+            f"{name}_{part}_bytes": getattr(need, f"{part}_bytes")
+            for name, need in (("repair", self.repairs), ("loss", self.loss))
+            if need is not None
+            for part in ("needed", "missing")
+        }
+        return {name: size for name, size in sizes.items() if size or self.complete}
+
+
 # -- streams -----------------------------------------------------------------------------------------
 
 
@@ -716,6 +773,7 @@ class Snapshot:
     streams: Reading[tuple[StreamRow, ...]] = field(default_factory=Reading)
     store: Reading[StoreState] = field(default_factory=Reading)
     busiest: tuple[LedgerRow, ...] | None = None
+    space_forecast: SpaceForecast = SpaceForecast()
 
     def bookie(self, bookie_id: str) -> Bookie | None:
         return next((bookie for bookie in self.bookies if bookie.bookie_id == bookie_id), None)

@@ -1,4 +1,4 @@
-"""Derives from a snapshot how many ledgers are under-replicated, and when their repair starts.
+"""Derives from a snapshot how many ledgers are under-replicated, when their repair starts, and if it fits.
 
 A ledger is under-replicated if it has a marker, or if its metadata names an unregistered bookie that is not
 in maintenance. The markers are read often, and the metadata comes from the last ledger scan. All commands,
@@ -9,8 +9,16 @@ from typing import NamedTuple
 
 from bkctl.errors import ConnectionFault
 from bkctl.monitoring.event_log import down_since_ms
-from bkctl.monitoring.snapshot import BookieState, LedgerCounts, Replication, ReplicationMarker, Snapshot
-from bkctl.runtime.text import count_of, format_span
+from bkctl.monitoring.snapshot import (
+    BookieState,
+    LedgerCounts,
+    Replication,
+    ReplicationMarker,
+    Snapshot,
+    SpaceForecast,
+    SpaceNeed,
+)
+from bkctl.runtime.text import count_of, first_of, format_bytes, format_span
 
 _SESSION_MS_MAX = 60_000  # a bookie that stays registered for longer is running, even if it does not respond
 
@@ -87,6 +95,39 @@ def describe_replication(snapshot: Snapshot, *, with_state: bool = True) -> str:
             parts = [f"for {at_least}{count:,}: {cause}" for cause, count in causes.items()]
             text += f", but is blocked {'; and '.join(parts)}"
     return text
+
+
+def describe_space(forecast: SpaceForecast) -> str:
+    """Describe the space for the pending repairs, or else for the loss of the fullest bookie, if known."""
+    about = "about" if forecast.complete else "at least"
+    if (need := forecast.repairs).needed_bytes:
+        text = f"the remaining repairs need {about} {format_bytes(need.needed_bytes)}"
+        if shortages := _describe_shortages(need):
+            return f"{text}; {shortages}"
+        return f"{text}, and there is space for them" if forecast.complete else text
+    if forecast.loss is None:
+        return ""
+    need, loss = forecast.loss, f"absorb the loss of its fullest bookie, {forecast.fullest_bookie}"
+    loss += f" ({about} {format_bytes(need.needed_bytes + need.no_source_bytes)})"
+    if forecast.absorbs_loss is None:
+        return f"not all ledgers and bookies were checked, so it is unknown whether the cluster could {loss}"
+    if forecast.absorbs_loss:
+        return f"the cluster could {loss}"
+    single = f"{format_bytes(need.no_source_bytes)} have no other replica" if need.no_source_bytes else ""
+    return f"the cluster could not {loss}: {'; '.join(filter(None, (single, _describe_shortages(need))))}"
+
+
+def _describe_shortages(need: SpaceNeed) -> str:
+    parts = []
+    if need.no_target_bytes:
+        parts.append(f"{format_bytes(need.no_target_bytes)} have no writable spare bookie")
+    if need.missing_bytes:
+        parts.append(
+            f"{format_bytes(need.missing_bytes)} do not fit, in replicas of up to"
+            f" {format_bytes(need.largest_bytes)}; add a bookie, delete ledgers, or add space on"
+            f" {first_of(need.full_bookies, 3)}"
+        )
+    return "; ".join(parts)
 
 
 def describe_maintenance(snapshot: Snapshot) -> str:

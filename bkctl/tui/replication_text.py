@@ -22,6 +22,9 @@ def under_replicated_text(frame: Frame, palette: Palette) -> Text:
 
 def time_remaining_text(frame: Frame, replication: Replication) -> str:
     """Format the estimated remaining time and the rate, such as `3m20s at 12.5/s`, or the wait before it."""
+    repairs = frame.snapshot.space_forecast.repairs
+    if repairs.missing_bytes and repairs.missing_bytes + repairs.no_target_bytes >= repairs.needed_bytes:
+        return f"needs {numbers.size(repairs.missing_bytes)} more"
     if not replication.mark_count:
         return repair_start(frame.snapshot) or "-"
     blocked = sum(bool(marker.obstacle) for marker in replication.marks)
@@ -33,6 +36,24 @@ def time_remaining_text(frame: Frame, replication: Replication) -> str:
     left = numbers.span(remaining_ms(replication.mark_count - blocked, rate))
     estimate = f"{'' if replication.complete else 'over '}{left} at {numbers.count(rate)}/s"
     return f"{estimate}, {others}" if others else estimate
+
+
+def space_fact(frame: Frame, palette: Palette) -> tuple[str, Text]:
+    """Return a label and the space for the pending repairs, or else for the loss of the fullest bookie."""
+    forecast = frame.snapshot.space_forecast
+    label, need = (
+        ("to copy", forecast.repairs) if forecast.repairs.needed_bytes else ("next loss", forecast.loss)
+    )
+    if need is None:
+        return label, Text("-", palette.muted)
+    size = f"{numbers.size(need.needed_bytes)}{'' if forecast.complete else '+'}"
+    if need.missing_bytes:
+        return label, Text(f"{size}, {numbers.size(need.missing_bytes)} short", palette.warning)
+    if need.no_target_bytes:
+        return label, Text(f"{size}, no spare", palette.warning)
+    if need.no_source_bytes and need is forecast.loss:
+        return label, Text(f"{numbers.size(need.no_source_bytes)} would be lost", palette.warning)
+    return label, Text(f"{size}, fits", palette.ok) if forecast.complete else Text(size, palette.muted)
 
 
 def autorecovery_text(frame: Frame, replication: Replication, palette: Palette) -> Text:

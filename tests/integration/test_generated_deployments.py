@@ -219,7 +219,7 @@ def test_alerts_are_raised_when_they_should_and_only_then(made: Path) -> None:
     document = {"rule_files": ["plain.yml"], "evaluation_interval": "1m", "tests": tests}
     (made / "cases.yml").write_text(yaml.safe_dump(document))
     assert "SUCCESS" in judged("promtool", "test", "rules", "cases.yml", cwd=made)
-    assert "32 rules found" in judged("promtool", "check", "rules", "bookkeeper.rules.yml", cwd=made)
+    assert "34 rules found" in judged("promtool", "check", "rules", "bookkeeper.rules.yml", cwd=made)
 
 
 def played(series: dict[str, str], raised: dict[str, list[Any]], after: str) -> dict[str, Any]:
@@ -239,12 +239,22 @@ LOST = 'bkctl_health_problem{code="BOOKIE_LOST",muted="false",'
 DOWN = {UP: "1x5 0x200", INFO: "1x5 stale"}
 PLANNED = DOWN | {END: "7200x200"}
 FAILED_DISK = {f'bkctl_directory_{state}{{path="/d",{OTHER}}}': "0x5 1x60" for state in ("failed", "offline")}
+
+
+def shortage(metric, code, severity, muted="false"):
+    problem = f'bkctl_health_problem{{code="{code}",severity="{severity}",muted="{muted}"}}'
+    return {f"bkctl_health_{metric}_missing_bytes": "1000x200", problem: "1x200"}
+
+
 INCIDENTS = {  # the series beside those of a healthy bookie, the evaluation time, and all alerts that fire
     "maintenance": (
         PLANNED | {f'{LOST}severity="{each}",planned="true"}}': "_x6 1x200" for each in ("warning", "error")},
         "100m",
         [],
     ),
+    "full spare": (shortage("repair", "REPAIRS_LACK_SPACE", "warning"), "2h", ["BookKeeperRepairsLackSpace"]),
+    "small spare": (shortage("loss", "SPARE_SPACE_LOW", "info"), "2h", ["BookKeeperSpareSpaceLow"]),
+    "small spare, muted": (shortage("loss", "SPARE_SPACE_LOW", "info", "true"), "2h", []),
     "maintenance of a deleted pod": (PLANNED | {UP: "1x5 stale"}, "100m", []),
     "maintenance of an Apache bookie": (
         {f'up{{bookie_id="b2:3181",{OTHER}}}': "0x60", END: "7200x60"},

@@ -99,6 +99,37 @@ def lost_bookie(prod, operator):
     operator.run("autorecovery delay")
 
 
+@follows("autorecovery.md#if-repairs-lack-space")
+def small_spare(prod, operator):
+    prod.add("b1")
+    prod.add("b2", "b3", **AUTORECOVERY | {"lostBookieRecoveryDelay": 0})
+    prod.write(8, size_bytes=20_000)
+    disk = prod.data.with_name("b4") / "1"
+    disk.mkdir(parents=True)
+    prod.cluster.keep(mounted(disk, 128))
+    with (disk / "foreign").open("wb") as file:
+        os.posix_fallocate(file.fileno(), 0, 96 << 20)
+    prod.add("b4", **SMALL_RESERVES)
+    prod.bkctl.run("health", "--mute", "DISK_SLOW")  # a busy machine can cause it
+    operator.repeat("health")
+    (before,) = prod.run("autorecovery status")
+    assert before["absorbs_loss"] is False
+    assert 0 < before["loss_missing_bytes"] < before["loss_needed_bytes"]
+
+    def only_the_rest_remains():
+        (now,) = prod.run("autorecovery status")
+        return (
+            0 < (now["repair_missing_bytes"] or 0) == now["repair_needed_bytes"] < before["loss_needed_bytes"]
+        )
+
+    prod.cluster["b1"].kill()
+    eventually(only_the_rest_remains, "what fits is copied")
+    operator.repeat("health", ERROR)
+    (disk / "foreign").unlink()
+    operator.run("wait-healthy")
+    prod.run("cluster wait-healthy --code LEDGERS_UNDERREPLICATED")
+
+
 @follows("maintenance.md#replace-a-lost-bookie", CONFIRM)
 def replaced_bookie(prod, operator):
     prod.add("b1", "b2", "b3")

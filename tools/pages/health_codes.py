@@ -71,6 +71,10 @@ SECTIONS = {
             "WORKER_STUCK",
         ],
         "[Lost entries](troubleshooting.md#lost-entries)": ["REPLICATION_BLOCKED"],
+        "[If repairs lack space](autorecovery.md#if-repairs-lack-space)": [
+            "REPAIRS_LACK_SPACE",
+            "SPARE_SPACE_LOW",
+        ],
         "[Run autorecovery](autorecovery.md#run-autorecovery)": ["AUDITOR_MISSING"],
         "[Hosts](placement.md#hosts)": ["REPLICAS_SHARE_HOST"],
         "[Confirm full replication](autorecovery.md#confirm-full-replication)": ["LEDGERS_SINGLE_REPLICA"],

@@ -101,6 +101,10 @@ def _write_snapshot(out: MetricsText, snapshot: Snapshot) -> None:
         out.gauge("bkctl_health_underreplicated_ledgers", lacking.ledgers)
     # 0 means that the count is a lower bound, or unknown.
     out.gauge("bkctl_health_underreplicated_ledgers_complete", int(lacking is not None and lacking.complete))
+    for name, size_bytes in snapshot.space_forecast.figures().items():
+        out.gauge(f"bkctl_health_{name}", size_bytes)
+    if (absorbs_loss := snapshot.space_forecast.absorbs_loss) is not None:
+        out.gauge("bkctl_health_absorbs_loss", int(absorbs_loss))
     replication = snapshot.replication.value
     if replication is not None:
         out.gauge("bkctl_health_replication_enabled", int(replication.enabled))

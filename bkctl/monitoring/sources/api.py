@@ -44,6 +44,14 @@ class Member:
     maintenance: Maintenance | None = None
 
 
+@dataclass(frozen=True, slots=True)
+class RunningCopies:
+    """The ledgers that are being copied, and the bytes that they may still add, by `BOOKIE/POOL`."""
+
+    ledger_ids: frozenset[LedgerId] = frozenset()
+    claims: Mapping[str, int] = field(default_factory=dict)
+
+
 class ClusterSource(Protocol):
     """Provides the raw data for cluster snapshots."""
 
@@ -64,6 +72,8 @@ class ClusterSource(Protocol):
         """Return a bookie's statistics, or None if it offers none."""
 
     async def replication(self) -> Replication: ...
+
+    async def running_copies(self) -> RunningCopies: ...
 
     async def streams(self) -> tuple[StreamRow, ...]:
         """Return a limited number of streams, or none if there is no stream namespace."""

@@ -5,13 +5,14 @@ admin service if a bookie has one, and otherwise from /metrics over HTTP, which 
 """
 
 import asyncio
+from collections import Counter
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from bkctl.client.transport.handshake import NO_CREDENTIALS, Credentials
 from bkctl.client.transport.pool import BookiePool
-from bkctl.errors import BookieHandleNotAvailableError, CorruptDataError, NotFoundError
+from bkctl.errors import BookieHandleNotAvailableError, CorruptDataError
 from bkctl.formats.availability import Availability
 from bkctl.formats.entry import Digester
 from bkctl.formats.events import Event
@@ -34,7 +35,7 @@ from bkctl.monitoring.snapshot import (
     StoreState,
     StreamRow,
 )
-from bkctl.monitoring.sources.api import Member
+from bkctl.monitoring.sources.api import Member, RunningCopies
 from bkctl.monitoring.sources.replication import ObstacleFinder, read_replication
 from bkctl.quorum.lac import NEGATIVE, lac_of_response
 from bkctl.runtime.tasks import cancel
@@ -193,6 +194,17 @@ class LiveSource:
         hosts = await self._store.registration.hosts.read(sets.registered)
         return await self._obstacles.annotate(found, sets.registered, sets.writable, hosts)
 
+    async def running_copies(self) -> RunningCopies:
+        if not (locked := await self._store.underreplication.locked()):
+            return RunningCopies()
+        from bkctl.metadata.copies import CopyRecords, read_claims
+
+        tree, root = self._store.tree, self._store.root
+        recorded, claims = await asyncio.gather(CopyRecords(tree, root).ledgers(), read_claims(tree, root))
+        return RunningCopies(
+            frozenset(recorded.intersection(locked)), sum(map(Counter, claims), Counter[str]())
+        )
+
     async def streams(self) -> tuple[StreamRow, ...]:
         if self._streams is None:
             from bkctl.monitoring.sources.streams import StreamRows
@@ -204,14 +216,9 @@ class LiveSource:
         return await stream_owners(self._store.tree, self._store.root)
 
     async def stream_needs(self, owner: StreamOwner, ledger_id: LedgerId) -> bool:
-        from bkctl.formats.log_segment import Truncation
-        from bkctl.streams.store import StreamStore
+        from bkctl.monitoring.sources.streams import needs_ledger
 
-        try:
-            segments = await StreamStore(self._store.tree, owner.namespace, 0).segments(owner.stream)
-        except NotFoundError:
-            return False
-        return any(s.ledger_id == ledger_id and s.truncation is not Truncation.TRUNCATED for s in segments)
+        return await needs_ledger(self._store, owner, ledger_id)
 
     async def racks(self) -> Mapping[str, str | None]:
         try:

@@ -6,15 +6,18 @@ import time
 
 from bkctl.client.bookkeeper import client_over
 from bkctl.client.factory import client_settings
-from bkctl.errors import BkctlError, NoNodeError
+from bkctl.errors import BkctlError, NoNodeError, NotFoundError
 from bkctl.formats.log_record import TXID_MAX
+from bkctl.formats.log_segment import Truncation
 from bkctl.metadata.store import MetadataStore
 from bkctl.monitoring.snapshot import StreamRow
 from bkctl.runtime.tasks import map_concurrently
 from bkctl.streams.lock import owner_of
+from bkctl.streams.owners import StreamOwner
 from bkctl.streams.positions import Positions
 from bkctl.streams.retention import Upkeep
 from bkctl.streams.store import StreamStore
+from bkctl.types import LedgerId
 
 STREAMS_MAX = 100
 _AT_ONCE = 16
@@ -95,3 +98,12 @@ class StreamRows:
 
     async def close(self) -> None:
         await self._client.close()
+
+
+async def needs_ledger(store: MetadataStore, owner: StreamOwner, ledger_id: LedgerId) -> bool:
+    """Return whether the stream has a segment in this ledger that is not completely truncated."""
+    try:
+        segments = await StreamStore(store.tree, owner.namespace, 0).segments(owner.stream)
+    except NotFoundError:
+        return False
+    return any(s.ledger_id == ledger_id and s.truncation is not Truncation.TRUNCATED for s in segments)

@@ -5,7 +5,7 @@ from dataclasses import dataclass, replace
 from bkctl.formats.underreplication import Check
 from bkctl.metadata.underreplication import Underreplication
 from bkctl.monitoring.snapshot import Snapshot
-from bkctl.monitoring.under_replication import describe_replication, under_replicated
+from bkctl.monitoring.under_replication import describe_replication, describe_space, under_replicated
 
 
 @dataclass(frozen=True, slots=True)
@@ -26,6 +26,13 @@ class AutorecoveryStatus:
         placement_checked_ms: When it last checked their placement.
         replicas_checked_ms: When it last checked their replicas.
         summary: The count and the start of the repair, or why either is unknown, for people.
+        repair_needed_bytes: The space for the closed ledgers' replicas on lost bookies, or None if unknown.
+        repair_missing_bytes: The part of that for which the bookies that may store it lack space.
+        fullest_bookie: The bookie with the most data. It is None while repairs are pending.
+        absorbs_loss: Whether all its replicas could be replaced, or None if that is unknown.
+        loss_needed_bytes: The space that this would need.
+        loss_missing_bytes: The part of that for which the bookies that may store it lack space.
+        space_summary: These figures and their remedy, for people.
     """
 
     enabled: bool
@@ -41,6 +48,13 @@ class AutorecoveryStatus:
     placement_checked_ms: int | None
     replicas_checked_ms: int | None
     summary: str = ""
+    repair_needed_bytes: int | None = None
+    repair_missing_bytes: int | None = None
+    fullest_bookie: str | None = None
+    absorbs_loss: bool | None = None
+    loss_needed_bytes: int | None = None
+    loss_missing_bytes: int | None = None
+    space_summary: str = ""
 
 
 async def read_status(markers: Underreplication, snapshot: Snapshot) -> AutorecoveryStatus:
@@ -65,4 +79,8 @@ async def read_status(markers: Underreplication, snapshot: Snapshot) -> Autoreco
         placement_checked_ms=await markers.last_check_ms(Check.PLACEMENT),
         replicas_checked_ms=await markers.last_check_ms(Check.REPLICAS),
         summary=describe_replication(snapshot),
+        fullest_bookie=snapshot.space_forecast.fullest_bookie,
+        absorbs_loss=snapshot.space_forecast.absorbs_loss,
+        space_summary=describe_space(snapshot.space_forecast),
+        **snapshot.space_forecast.figures(),
     )

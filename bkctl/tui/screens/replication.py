@@ -23,7 +23,12 @@ from bkctl.tui.frame import Frame
 from bkctl.tui.graph_panel import GraphPanel
 from bkctl.tui.palette import Palette, styled
 from bkctl.tui.panel import Panel, pairs
-from bkctl.tui.replication_text import autorecovery_text, time_remaining_text, under_replicated_text
+from bkctl.tui.replication_text import (
+    autorecovery_text,
+    space_fact,
+    time_remaining_text,
+    under_replicated_text,
+)
 from bkctl.tui.screens.view import Target, View
 from bkctl.tui.table import Column, RowTable
 
@@ -40,10 +45,10 @@ class ReplicationView(View):
     HELP: ClassVar[str] = (
         "Under-replicated ledgers, and the workers that hold them. MARKED is `not yet` until the auditor has "
         "marked one. Enter opens it. If there are very many, those being re-replicated and some others are "
-        "listed."
+        "listed. `next loss` is the space that the replicas of the fullest bookie would need."
     )
     DEFAULT_CSS = """
-    ReplicationView Horizontal { height: 9; }
+    ReplicationView Horizontal { height: 10; }
     """
 
     def __init__(self, subject: str = "") -> None:
@@ -169,6 +174,7 @@ def _facts(frame: Frame, width: int, palette: Palette) -> Iterable[Text]:
         palette,
         ("pending", under_replicated_text(frame, palette)),
         ("ETA", time_remaining_text(frame, replication)),
+        space_fact(frame, palette),
         (
             "repairs",
             autorecovery_text(frame, replication, palette).append(_at_work(replication), palette.muted),

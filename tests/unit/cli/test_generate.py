@@ -22,10 +22,11 @@ from bkctl.config.bookie import load_bookie_settings
 from bkctl.errors import BookieExitCode
 from bkctl.monitoring.snapshot import BookieState
 from bkctl.server.identity import bookie_id_of
-from bkctl.types import Address
+from bkctl.types import Address, MetadataState
 from tests.support.sweeps import sweep
 from tests.unit.cli.conftest import Bkctl
 from tests.unit.cli.fake_cluster import put_in_place
+from tests.unit.monitoring.fake_source import ledger
 from tests.unit.package_sources import SOURCES
 
 METRICS = Path(__file__).parents[1] / "admin/metrics.txt"
@@ -336,6 +337,7 @@ def served(monkeypatch: pytest.MonkeyPatch, bkctl: Bkctl) -> dict[str, set[str]]
         found |= {name + ending: known for ending in endings}
     cluster = put_in_place(monkeypatch)
     cluster.source.set_state(0, BookieState.LOST)
+    cluster.source.ledgers[1] = ledger((1, 2), state=MetadataState.CLOSED, last_entry_id=9)
     for sample in re.finditer(r"(?m)^(\w+)(?:\{(.*)\})? ", bkctl("health", "--format", "prom").out):
         found.setdefault(sample[1], set()).update(re.findall(r'(\w+)="', sample[2] or ""))
     return found

@@ -105,7 +105,7 @@ def test_only_a_lost_bookie_that_no_ledger_needs_is_to_be_decommissioned(
 ) -> None:
     add_closed(cluster, (0, 2))
     lose(cluster, 0, 1)
-    assert bkctl("health").err.splitlines()[1:] == [
+    assert bkctl("health").err.splitlines()[2:] == [
         f"next, for BOOKIE_LOST: bkctl bookie show {ONE}",
         "next, for LEDGERS_UNDERREPLICATED: bkctl top --screen replication",
         f"BOOKIE_LOST: if it cannot be restarted: bkctl bookie decommission {TWO}",

@@ -26,7 +26,7 @@ from bkctl.monitoring.snapshot import (
     StoreState,
     StreamRow,
 )
-from bkctl.monitoring.sources.api import Member
+from bkctl.monitoring.sources.api import Member, RunningCopies
 from bkctl.streams.owners import StreamOwner
 from bkctl.types import BookieId, EntryId, LedgerId, LedgerMetadata, MetadataState, Segment, Versioned
 
@@ -124,6 +124,7 @@ class FakeSource:
     strays: list[str] = field(default_factory=list)
     calls: list[str] = field(default_factory=list)
     closed: bool = False
+    copies: RunningCopies = field(default_factory=RunningCopies)
 
     def add_bookies(self, count: int) -> None:
         for number in range(count):
@@ -158,6 +159,9 @@ class FakeSource:
     async def store_state(self) -> StoreState:
         await self._called("store_state", None)
         return self.store
+
+    async def running_copies(self):
+        return self.copies
 
     async def history(self):
         return []

@@ -23,6 +23,7 @@ from bkctl.monitoring.snapshot import (
     Replication,
     ReplicationMarker,
     Space,
+    SpaceForecast,
     StoreState,
 )
 from tests.unit.monitoring.fake_source import START_MS
@@ -136,7 +137,8 @@ def test_a_code_that_vanishes_with_its_input_is_unknown(loss, journal_is_stuck):
 
 
 def test_a_healthy_cluster_rules_out_every_code():
-    assert [code for code in EXPLANATIONS if why_unknown(code, HEALTHY)] == []
+    healthy = replace(HEALTHY, space_forecast=SpaceForecast(complete=True))
+    assert [code for code in EXPLANATIONS if why_unknown(code, healthy)] == []
 
 
 def test_a_bookie_without_an_admin_service_is_unknown_only_if_it_is_named():

@@ -11,6 +11,8 @@ from bkctl.monitoring.snapshot import (
     Replication,
     ReplicationMarker,
     Snapshot,
+    SpaceForecast,
+    SpaceNeed,
 )
 from tests.unit.monitoring.fake_source import START_MS
 from tests.unit.monitoring.snapshots import ONE, TWO, bookie, snapshot
@@ -45,6 +47,19 @@ def test_it_reports_how_many_are_left_and_when_they_are_fully_replicated() -> No
 
     app, feed = still(seen(650))
     play(app, story, (160, 30))
+
+
+def test_the_space_for_repairs_and_for_the_next_loss_is_shown():
+    async def story(stage):
+        await stage.press("6")
+        assert "84.0 MiB, fits" in stage.line_of("next loss")
+        short = SpaceForecast(SpaceNeed(84 << 20, 84 << 20), complete=True)
+        feed.give(later(replace(seen(7), space_forecast=short), 2_000))
+        await stage.until(lambda: "84.0 MiB, 84.0 MiB short" in stage.text)
+        assert "needs 84.0 MiB more" in stage.line_of("ETA")
+
+    app, feed = still(replace(seen(0), space_forecast=SpaceForecast(loss=SpaceNeed(84 << 20), complete=True)))
+    play(app, story, (80, 24))
 
 
 def test_recordings_of_older_versions_show_less() -> None:

@@ -56,6 +56,13 @@ _STATUS_COLUMNS = [
     Column("placement_checked", wide=True),
     Column("replicas_checked", wide=True),
     Column("summary", wide=True),
+    Column("repair_needed_bytes", wide=True),
+    Column("repair_missing_bytes", wide=True),
+    Column("fullest_bookie", wide=True),
+    Column("absorbs_loss", wide=True),
+    Column("loss_needed_bytes", wide=True),
+    Column("loss_missing_bytes", wide=True),
+    Column("space_summary", wide=True),
 ]
 _CHECK_COLUMNS = [Column("auditor"), *(Column(c.key) for c in _STATUS_COLUMNS if c.key.endswith("_checked"))]
 _AUDITOR_COLUMNS = [Column("auditor"), Column("auditor_since")]
@@ -168,7 +175,8 @@ def status() -> None:
     the auditor. Ledgers are re-replicated only if both are true.
 
     `underreplicated` includes the ledgers of a lost bookie that the auditor has not marked yet. They are
-    counted from the ledger metadata, for at most 5 s or two fifths of --timeout.
+    counted from the ledger metadata, for at most 5 s or two fifths of --timeout. The same scan shows whether
+    the repairs have enough space, or else whether the cluster could absorb the loss of its fullest bookie.
 
     `-o wide` also shows when the auditor last completed its periodic checks.
     """
@@ -185,6 +193,8 @@ def status() -> None:
 
 def _note_status(row: Row) -> None:
     note(row["summary"])
+    if row["space_summary"]:
+        note(row["space_summary"])
     if not row["running"]:
         note(f"autorecovery is not running, so nothing is re-replicated: {_NO_AUDITOR}")
     if not row["enabled"]:

@@ -39,8 +39,9 @@ if TYPE_CHECKING:
 app = single_command()
 
 _SUBJECTS_SHOWN = 3  # in a table cell
+_SPACE_CODES = ("REPAIRS_LACK_SPACE", "SPARE_SPACE_LOW")
 # These need action even when they leave the exit code alone.
-_ADVISED_INFO = ("AUDITOR_MISSING", "LEDGERS_UNDERREPLICATED", "REPLICATION_BLOCKED")
+_ADVISED_INFO = ("AUDITOR_MISSING", "LEDGERS_UNDERREPLICATED", "REPLICATION_BLOCKED", *_SPACE_CODES)
 
 
 class Format(enum.StrEnum):
@@ -255,6 +256,15 @@ def _print_next_steps(report: HealthReport) -> None:
         note(f"{code}: {advice}")
 
 
+def _note_space(snapshot: "Snapshot") -> None:
+    """Print the space for re-replication, unless a problem shows it or the cluster has only one bookie."""
+    from bkctl.monitoring.under_replication import describe_space
+
+    is_shown = any(problem.code in _SPACE_CODES for problem in snapshot.problems)
+    if not is_shown and len(snapshot.bookies) > 1 and (text := describe_space(snapshot.space_forecast)):
+        note(text)
+
+
 def _summarize(report: HealthReport) -> None:
     """Print a summary to stderr. Scripts use the exit code instead."""
     snapshot = report.snapshot
@@ -267,6 +277,7 @@ def _summarize(report: HealthReport) -> None:
         is_partial = any(problem.code == "LEDGERS_PARTIALLY_SEEN" for problem in report.problems)
         verdict = "no problem found so far" if is_partial else "healthy"
         note(f"{verdict if report.state == 'ok' else report.state}: bookies: {bookies}{stopped}")
+        _note_space(snapshot)
         note_unchecked_bookies(snapshot)
     if report.muted:
         codes = ", ".join(dict.fromkeys(problem.code for problem in report.muted))

@@ -242,7 +242,7 @@ groups:
           summary: "{{ $labels.code }} {{ $labels.subject }}"
           next: bkctl explain {{ $labels.code }}
       - alert: BookKeeperWarning
-        expr: bkctl_health_problem{severity="warning",muted="false",planned!="true"} == 1
+        expr: bkctl_health_problem{severity="warning",muted="false",planned!="true",code!="REPAIRS_LACK_SPACE"} == 1
         for: 1h
         labels: {severity: warning}
         annotations:
@@ -256,6 +256,24 @@ groups:
         annotations:
           summary: For 6 hours, at least {{ $value }} ledgers have been under-replicated.
           next: bkctl autorecovery status
+      - alert: BookKeeperRepairsLackSpace
+        expr: >-
+          bkctl_health_repair_missing_bytes > 0
+          and on (job, instance) bkctl_health_problem{code="REPAIRS_LACK_SPACE",muted="false"}
+        for: 15m
+        labels: {severity: critical}
+        annotations:
+          summary: Ledgers stay under-replicated, because {{ $value | humanize1024 }}B of replicas do not fit.
+          next: bkctl explain REPAIRS_LACK_SPACE
+      - alert: BookKeeperSpareSpaceLow
+        expr: >-
+          bkctl_health_loss_missing_bytes > 0
+          and on (job, instance) bkctl_health_problem{code="SPARE_SPACE_LOW",muted="false"}
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: If the fullest bookie were lost, {{ $value | humanize1024 }}B of its replicas would not fit.
+          next: bkctl explain SPARE_SPACE_LOW
       - alert: BookKeeperReplicationUnknown
         expr: bkctl_health_underreplicated_ledgers_complete == 0 unless bkctl_health_underreplicated_ledgers
         for: 6h
