@@ -207,7 +207,6 @@ class DirectoryStorage(LedgerStates["DirectoryStorage"]):
         self.thread = new_pool(1, "storage")
         # A compiled job bypasses `fs`, which only the real file system allows.
         self._open_logs = files.reader.open_logs if isinstance(files.fs, NativeFs) else None
-        self.prefetcher = Prefetcher(files.locations, files.reader, settings.read_ahead_count)
         self._read_ahead = ReadAhead(files.locations, settings.read_ahead_count)
         self.read_cache = ReadCache(settings.read_cache_bytes)
         halves = settings.write_cache_bytes // 2, settings.write_cache_bytes_max // 2
@@ -226,6 +225,7 @@ class DirectoryStorage(LedgerStates["DirectoryStorage"]):
         self.write_cache_hits = 0  # in entries
         self.held_bytes = 0  # the part of the active cache's capacity that the running flush holds back
         self.io = DirectoryIo(scheduler or Scheduler(), self.due_ratio)
+        self.prefetcher = Prefetcher(files.locations, files.reader, settings.read_ahead_count, self.io.model)
 
     # Ledgers (extends LedgerStates)
 

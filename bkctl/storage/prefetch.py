@@ -5,7 +5,6 @@ for a part of it would need a seek, and the kernel's read-ahead would continue i
 is only advice, so a location that has become stale wastes a read, but cannot affect a response.
 """
 
-import resource
 import threading
 from bisect import bisect_left, bisect_right
 from collections import OrderedDict
@@ -17,11 +16,13 @@ import numpy as np
 
 from bkctl.errors import CorruptDataError
 from bkctl.formats.index import ID_MAX, entry_key
+from bkctl.storage.block_prefetch import HDD_SEEK_BYTES, BlockPrefetcher, bytes_read
+from bkctl.storage.device.model import DeviceModel
 from bkctl.storage.entry_log import EntryLogReader
 from bkctl.storage.index import LocationsIndex
 from bkctl.storage.index.keys import RECORD
 
-AHEAD_BYTES_MAX = 1 << 20  # its transfer takes about as long as a seek of a hard disk
+AHEAD_BYTES_MAX = HDD_SEEK_BYTES
 
 _SCANNED_COUNT = 1024
 _CURSORS_MAX = 256  # each has up to 24 bytes for every scanned entry
@@ -77,45 +78,60 @@ class Prefetcher:
     Such a reader may find `ahead_count` entries in the read cache between two fetches. 0 disables prefetches.
     """
 
-    def __init__(self, locations: LocationsIndex, reader: EntryLogReader, ahead_count: int) -> None:
+    def __init__(
+        self, locations: LocationsIndex, reader: EntryLogReader, ahead_count: int, model: DeviceModel
+    ) -> None:
         self._locations = locations
         self._reader = reader
+        self._blocks = BlockPrefetcher(reader, model)
         self._ahead_count = ahead_count
         self._cursors: OrderedDict[int, _Cursor] = OrderedDict()  # a thread removes the one that it uses
         self._lock = threading.Lock()
 
-    def prefetch(self, ledger_id: int, first_id: int, count: int, bytes_max: int, ahead_bytes: int) -> bool:
+    def prefetch(
+        self,
+        ledger_id: int,
+        first_id: int,
+        count: int,
+        bytes_max: int,
+        ahead_bytes: int,
+        *,
+        repairs: bool = False,
+    ) -> bool:
         """Start to load `count` entries within `bytes_max`, and return whether that needed the disk. Blocks.
 
         If they begin the ledger or continue its previous read, up to `ahead_bytes` of their piece follow.
+        For a reader that `repairs`, so may the neighbouring pieces; see `block_prefetch`.
         """
         if not self._ahead_count:
             return False
         with self._lock:
             cursor = self._cursors.pop(ledger_id, None) or _Cursor()
-        blocks = _blocks_read()
+        before = bytes_read()
         with suppress(OSError, CorruptDataError):  # the read itself reports the error
-            self._follow(cursor, ledger_id, first_id, count, bytes_max, min(ahead_bytes, AHEAD_BYTES_MAX))
+            ahead_bytes = min(ahead_bytes, AHEAD_BYTES_MAX)
+            for piece in self._follow(cursor, ledger_id, first_id, count, bytes_max, ahead_bytes):
+                (self._blocks if repairs else self._reader).prefetch(*piece)
         with self._lock:
             self._cursors[ledger_id] = cursor
             if len(self._cursors) > _CURSORS_MAX:
                 self._cursors.popitem(last=False)
-        return _blocks_read() > blocks
+        return bytes_read() > before
 
     def _follow(
         self, cursor: _Cursor, ledger_id: int, first_id: int, count: int, bytes_max: int, ahead_bytes: int
-    ) -> None:
+    ) -> list[tuple[int, int]]:
         last_id, cursor.last_id = cursor.last_id, first_id
         # A fetch may have taken only some of the previous entries.
         if last_id is None or not -count < first_id - last_id <= self._ahead_count + _SKIPPED_IDS_MAX:
             cursor.advised = 0
             if count == 1:
-                return
+                return []
             if first_id >= _SKIPPED_IDS_MAX:
                 ahead_bytes = 0
         if cursor.covers(first_id, count) or self._scan(cursor, ledger_id, first_id):
-            for location, size_bytes in cursor.advance(first_id, count, bytes_max, ahead_bytes):
-                self._reader.prefetch(location, size_bytes)
+            return cursor.advance(first_id, count, bytes_max, ahead_bytes)
+        return []
 
     def _scan(self, cursor: _Cursor, ledger_id: int, first_id: int) -> bool:
         """Find the pieces from `first_id` on, and return whether there are any."""
@@ -138,8 +154,3 @@ class Prefetcher:
         cursor.entry_ids, cursor.locations, cursor.record_bytes = entry_ids.data, locations.data, record_bytes
         cursor.is_complete, cursor.advised = len(records) < _SCANNED_COUNT, 0
         return True
-
-
-def _blocks_read() -> int:
-    """Return how many blocks this thread has requested from disks. Only Linux counts them by thread."""
-    return resource.getrusage(getattr(resource, "RUSAGE_THREAD", resource.RUSAGE_SELF)).ru_inblock

@@ -3,7 +3,8 @@
 Invariants:
 
 1. A ledger that could not be re-replicated waits, longer after each failure. New ledgers go first.
-2. Two workers rarely compete for a ledger, because each uses its own random order.
+2. Two workers rarely compete for a ledger, because each starts at a random one. From there it takes
+   neighbouring ids, whose entries are also neighbours on the disks of their bookies.
 3. No step handles more than one group of ledgers, even if a million are marked and all of them fail.
 4. Ledgers of a lower rank go first. They also get a head start, so that they claim their space before others.
 5. A ledger that lacked space counts as new as soon as it fits, and only for as long as it does.
@@ -83,7 +84,7 @@ class ReplicationQueue:
         ranks = dict.fromkeys(marked, (0, False)) if ranks is None else ranks
         due, groups = self.due(ranks), defaultdict[tuple[bool, Rank], list[LedgerId]](list)
         self._shuffle(due)
-        for ledger_id in due:
+        for ledger_id in sorted(due, key=lambda each: (each < due[-1], each), reverse=True):
             groups[self._not_before_s(ledger_id) is None, ranks[ledger_id]].append(ledger_id)
         for (is_new, rank), group in groups.items():
             (self._new if is_new else self._again).append((rank, group))

@@ -109,15 +109,16 @@ class ThrottledBatch:
     def __init__(self, adaptive: AdaptiveThrottle) -> None:
         self._adaptive = adaptive
         self._clock = asyncio.get_running_loop().time
-        self._began_s = self._clock()
+        self._began_s = math.inf
         self._sent_s: float | None = None
 
     @property
     def took_s(self) -> float:
-        return self._clock() - self._began_s
+        """The time since the entries were sent. A slow source says nothing about the target's load."""
+        return max(0.0, self._clock() - self._began_s)
 
     def sent(self) -> None:
-        self._sent_s = self._clock()
+        self._began_s = self._sent_s = self._clock()
 
     def stored(self, _entry_ids: object) -> None:
         """Record a response. This is the callback of `EntryCopier.store`."""

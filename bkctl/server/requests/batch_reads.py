@@ -136,7 +136,7 @@ class BatchReads:
         def load() -> tuple[bytes, int]:
             if is_slow:
                 directory.prefetcher.prefetch(
-                    ledger_id, entry_id, count, min(bytes_max, step_bytes), step_bytes
+                    ledger_id, entry_id, count, min(bytes_max, step_bytes), step_bytes, repairs=peer.repairs
                 )
             return directory.load_records(ledger_id, entry_id, count, min(bytes_max, step_bytes))
 

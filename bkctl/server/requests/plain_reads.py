@@ -277,7 +277,10 @@ class PlainReads:
         limits = DISK_BATCH_BYTES_MAX, directory.io.read_bytes(kind) // len(runs)
 
         def fetch() -> tuple[Fetched, bool]:
-            prefetches = [directory.prefetcher.prefetch(*_sequence_in(run), *limits) for run in runs]
+            prefetches = [
+                directory.prefetcher.prefetch(*_sequence_in(run), *limits, repairs=queue.peer.repairs)
+                for run in runs
+            ]
             return directory.fetch(reads, DISK_BATCH_BYTES_MAX), any(prefetches)
 
         def on_fetched(result: tuple[Fetched, bool] | None, error: BaseException | None) -> None:
@@ -345,7 +348,7 @@ def _sort_in(queue: _Queue, reads: list[bytes], received_ns: list[int]) -> None:
     is_warm = queue.disk.history.is_warm
     for read, at_ns in zip(reads, received_ns, strict=True):
         ledger_id = _ids_of(read)[0]
-        if is_warm(ledger_id):
+        if is_warm(ledger_id) and not queue.peer.repairs:  # a repair's hits result from shared blocks
             queue.reads.append(read)
             queue.received_ns.append(at_ns)
         else:

@@ -7,6 +7,7 @@ import numpy as np
 import pytest
 
 from bkctl.formats.index import entry_key
+from bkctl.storage.device.model import DeviceModel
 from bkctl.storage.index.keys import RECORD
 from bkctl.storage.prefetch import Prefetcher
 
@@ -27,7 +28,11 @@ def layout(record_bytes, counts, stride=1, ahead_count=100):
     reader = SimpleNamespace(
         prefetch=lambda *span: requests.append(span), record_bytes=lambda *_: record_bytes
     )
-    return Prefetcher(SimpleNamespace(packed_records=scan), reader, ahead_count), pieces, requests
+    return (
+        Prefetcher(SimpleNamespace(packed_records=scan), reader, ahead_count, DeviceModel()),
+        pieces,
+        requests,
+    )
 
 
 @pytest.mark.parametrize("seed", range(20))

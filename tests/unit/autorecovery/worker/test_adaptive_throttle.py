@@ -1,10 +1,11 @@
 """Re-replication backs off for clients, but never stops."""
 
+import asyncio
 import random
 
 import pytest
 
-from bkctl.autorecovery.worker.throttle import WINDOW_BYTES_MIN, AdaptiveThrottle
+from bkctl.autorecovery.worker.throttle import WINDOW_BYTES_MIN, AdaptiveThrottle, ReplicationThrottle
 
 MIB = 1 << 20
 
@@ -64,3 +65,14 @@ def test_an_oversized_batch_is_followed_by_a_pause() -> None:
     assert brake.allowed_bytes == WINDOW_BYTES_MIN
     assert brake.pause_s(WINDOW_BYTES_MIN, 0.1) == 0
     assert brake.pause_s(4 * WINDOW_BYTES_MIN, 0.1) == pytest.approx(0.3)
+
+
+@pytest.mark.instant
+async def test_a_slow_source_does_not_lengthen_the_pause_after_a_large_batch() -> None:
+    clock = asyncio.get_running_loop().time
+    async with ReplicationThrottle(0).batch("target", 3 * MIB) as batch:
+        await asyncio.sleep(0.3)
+        batch.sent()
+        await asyncio.sleep(0.01)
+        stored_s = clock()
+    assert clock() - stored_s == pytest.approx(0.02, abs=0.002)

@@ -1,5 +1,6 @@
 """The order in which a worker takes marked ledgers."""
 
+import random
 from collections.abc import Iterator
 from typing import Any, NoReturn
 
@@ -118,3 +119,16 @@ def test_no_step_goes_through_all_that_failed(monkeypatch: pytest.MonkeyPatch) -
     for _ in range(len(agenda._tried.parts)):
         _see(agenda, [], 10)
     assert len(agenda._tried) == 0, "they are whole, and nothing is known of them any more"
+
+
+def test_ledgers_are_taken_in_the_order_of_their_ids_from_a_random_start() -> None:
+    starts = set()
+    for seed in range(5):
+        queue = ReplicationQueue(60, random.Random(seed).shuffle)
+        queue.begin(0)
+        queue.add(range(100))
+        queue.end()
+        taken = [queue.take(0) for _ in range(100)]
+        assert taken == [(taken[0] + step) % 100 for step in range(100)]
+        starts.add(taken[0])
+    assert len(starts) > 1

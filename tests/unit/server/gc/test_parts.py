@@ -9,7 +9,9 @@ import pytest
 from bkctl.formats import request_v2 as v2
 from bkctl.metadata.copies import CopyRecords
 from bkctl.quorum.schedule import RoundRobinSchedule
+from bkctl.server.gc.copy_watch import CopyWatch
 from bkctl.server.gc.ledger_deletion import LedgerDeletion
+from bkctl.server.gc.searches import SearchBackoff
 from tests.unit.server.gc.filling_world import bookie_on_small_disks
 from tests.unit.server.gc_world import ME, described, world
 
@@ -71,10 +73,33 @@ async def test_an_abandoned_part_goes_a_grace_period_after_the_last_attempt(tmp_
         )
 
 
+async def test_a_replication_lock_reveals_moves_even_after_its_release(tmp_path):
+    async with world(tmp_path) as w:
+        watch, locks = CopyWatch(w.store, ME, lambda _: False), w.store.underreplication
+        assert not (await watch.poll()).has_moves
+        assert await locks.lock(1, "worker")
+        await locks.unlock(1)
+        assert [(await watch.poll()).has_moves for _ in range(2)] == [True, False]
+
+
+def test_the_backoff_grows_until_a_search_finds_replicas_and_is_limited_by_moves():
+    backoff, factors = SearchBackoff(), []
+    for has_found, has_moves in (False, False), (False, True), (False, False), (True, False):
+        backoff.begin()
+        if has_moves:
+            backoff.note_moves()
+        backoff.end(has_found=has_found)
+        factors.append(backoff.factor)
+    assert factors == [4, 8, 64, 1]
+
+
 @pytest.mark.system
-@pytest.mark.parametrize(("interval_ms", "searches"), [(None, 3), ("86400000", 1)])
+@pytest.mark.parametrize(
+    ("interval_ms", "elapsed_s", "searches"),
+    [(None, 200, 1), ("86400000", 100, 1), pytest.param(None, 1800, 3, marks=pytest.mark.long)],
+)
 async def test_searches_under_pressure_obey_the_setting_or_back_off_until_replicas_move(
-    tmp_path, interval_ms, searches
+    tmp_path, interval_ms, elapsed_s, searches
 ):
     with patch.object(
         LedgerDeletion, "find_moved", autospec=True, side_effect=LedgerDeletion.find_moved
@@ -82,7 +107,7 @@ async def test_searches_under_pressure_obey_the_setting_or_back_off_until_replic
         async with bookie_on_small_disks(tmp_path, gcOverreplicatedLedgerWaitTime=interval_ms, **QUIET) as w:
             ledger_id = await w.written(described([ME], last=2))
             w.volumes[0].fill_to(0.92)
-            await asyncio.sleep(1800)
+            await asyncio.sleep(elapsed_s)
             assert search.call_count == searches
             assert await w.store.underreplication.lock(ledger_id, "worker")
             await w.rewrite(ledger_id, described("a", last=2))

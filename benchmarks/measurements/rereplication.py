@@ -1,0 +1,89 @@
+"""Measures how much of a hard disk's bandwidth `bookie recover` reaches.
+
+The source's ledgers are on a modelled HDD of 150 MB/s and 150 seeks per second. They are written
+concurrently, so that each flush leaves one piece of every ledger. The rate per busy second of the disk hardly
+depends on the machine's load, whereas the rate per second needs idle CPUs. TMPDIR must not be on a tmpfs.
+"""
+
+import argparse
+import asyncio
+import signal
+import tempfile
+import time
+from pathlib import Path
+
+from bkctl.admin.rpc.client import AdminClient
+from bkctl.client import BookKeeper
+from bkctl.types import Address
+from tests.support.cluster import Cluster
+from tests.support.disks import HDD, UNLIMITED
+from tests.support.ports import free_port
+
+
+async def _write(uri: str, admin_port: int, options: argparse.Namespace) -> None:
+    """Write one piece of each ledger for each flush, and delete the ledgers that are not to be copied."""
+    piece = [bytes(options.entry_bytes)] * max(1, (options.piece_kib << 10) // options.entry_bytes)
+    quorums = {"ensemble_size": 1, "write_quorum_size": 1, "ack_quorum_size": 1}
+    async with (
+        await BookKeeper.connect(uri, add_timeout_ms=60_000, slow_bookie_ms=0) as client,
+        AdminClient(Address("127.0.0.1", admin_port)) as admin,
+    ):
+        ledgers = [await client.create_ledger(**quorums) for _ in range(options.ledgers)]
+        for _ in range(options.pieces):
+            await asyncio.gather(*(ledger.append_many(piece) for ledger in ledgers))
+            await admin.flush()
+        for number, ledger in enumerate(ledgers):
+            await ledger.close()
+            if number % options.every:
+                await client.delete_ledger(ledger.ledger_id)
+
+
+def _measure(cluster: Cluster, options: argparse.Namespace) -> str:
+    admin_port = free_port()
+    source = cluster.add(
+        "source",
+        ["flushInterval=600000", f"bkctl.adminPort={admin_port}"],
+        small=False,
+    )
+    cluster.volume(source, UNLIMITED, "journal")
+    disk = cluster.volume(source, HDD, "ledgers")
+    cluster.start()
+    asyncio.run(_write(cluster.uri, admin_port, options))
+    if options.restart:
+        cluster.stop()
+    cluster.volume(cluster.add("spare", small=False), UNLIMITED)
+    cluster.start()
+    copied_mb = sum(row["length"] for row in cluster.items("ledger", "list")) / 1e6
+    disk.evict()
+    disk.reset_counts()
+    began_s = time.monotonic()
+    cluster.run("bookie", "recover", "source", "--yes", *(["--rate", options.rate] if options.rate else []))
+    took_s, counts = time.monotonic() - began_s, disk.counts
+    assert counts.read_bytes, "no read reached the disk; set TMPDIR to a directory that is not on a tmpfs"
+    return (
+        f"copied {copied_mb:.0f} MB: {copied_mb * 1e9 / counts.busy_ns:.1f} MB per busy second,"
+        f" {copied_mb / took_s:.1f} MB/s; the disk read {counts.read_bytes / 1e6:.0f} MB with"
+        f" {counts.operations:,} seeks"
+    )
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(
+        description=__doc__, formatter_class=argparse.ArgumentDefaultsHelpFormatter
+    )
+    add = parser.add_argument
+    add("--ledgers", type=int, default=200, help="written concurrently")
+    add("--pieces", type=int, default=16, help="of each ledger")
+    add("--piece-kib", type=int, default=32, help="the size of a piece")
+    add("--entry-bytes", type=int, default=4096, help="the size of an entry")
+    add("--every", type=int, default=1, metavar="N", help="copy only every Nth ledger")
+    add("--restart", action="store_true", help="restart the source, so that it has not measured its disk")
+    add("--rate", help="a fixed limit instead of the adaptive one, such as 200M")
+    options = parser.parse_args()
+    signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the data is removed
+    with tempfile.TemporaryDirectory() as home, Cluster(Path(home)) as cluster:
+        print(_measure(cluster, options))
+
+
+if __name__ == "__main__":
+    main()
