@@ -8,16 +8,20 @@ import pytest
 from bkctl.cli.shared.health_formats import prometheus_text
 from bkctl.cli.shared.health_report import build_report
 from bkctl.formats.disk_parts import Capacity
+from bkctl.metadata.copies import CopyRecords, SpaceClaims
+from bkctl.metadata.drivers.memory import MemoryStore
 from bkctl.monitoring.evidence import why_unknown
 from bkctl.monitoring.poller import ClusterPoller
 from bkctl.monitoring.settings import PollerSettings
 from bkctl.monitoring.snapshot import BookieState, Maintenance, Space, SpaceNeed
 from bkctl.monitoring.sources.api import RunningCopies
+from bkctl.monitoring.sources.live import LiveSource
 from bkctl.monitoring.space_forecast import SAMPLE_MAX
 from bkctl.monitoring.under_replication import describe_space
 from bkctl.placement.fitting import fit_copies
 from bkctl.replicas.space import copy_bytes, needs_of
 from bkctl.types import MetadataState
+from tests.support.embedded_bookie import metadata_store
 from tests.unit.monitoring.fake_source import START_MS, TIB, FakeClock, FakeSource, bookie_id, ledger
 
 pytestmark = pytest.mark.instant
@@ -111,6 +115,17 @@ async def test_running_copies_count_once():
     source = cluster(TIB, TIB, 7 * SIZE, lost=[0])
     source.copies = RunningCopies(frozenset(range(4)), {f"{bookie_id(2)}/0": SIZE})
     assert (await snapshot_of(source)).space_forecast.repairs.missing_bytes == 6 * SIZE
+
+
+async def test_a_copy_is_running_if_it_has_both_a_record_and_a_lock():
+    store = await metadata_store(MemoryStore())
+    for number in (1, 2):
+        await CopyRecords(store.tree, store.root).add(number, "c", (0, 0), 0)
+        await store.underreplication.lock(number + 1, "worker")
+        await SpaceClaims(store.tree, store.root, number).publish({"c/0": 10})
+    source = LiveSource(store, interval_ms=0, timeout_ms=1000)
+    assert await source.running_copies() == RunningCopies(frozenset([2]), {"c/0": 20})
+    await source.close()
 
 
 async def test_copies_since_the_scan_are_no_shortage():
