@@ -3,16 +3,25 @@
     timeline/claims/SESSION-N   ephemeral: the bytes that one process may still copy, by `BOOKIE/POOL`
     timeline/copies/LEDGER      when each unfinished copy began, by `BOOKIE/FIRST_ENTRY/POSITION`
 
-Both are JSON objects of numbers. A corrupt node counts as empty, because it must not stop re-replication. The
-nodes are below `timeline`, so backups omit them and undo does not revert them.
+Both are JSON objects of numbers. They must not stop re-replication, so a node counts as empty if it is
+corrupt, or if the store refuses it. They are below `timeline`, so backups omit them and undo does not revert
+them.
 """
 
 import asyncio
 import json
-from collections.abc import Callable, Mapping
-from contextlib import suppress
+import logging
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager, suppress
+from weakref import WeakSet
 
-from bkctl.errors import BadVersionError, MetadataStoreError, NodeExistsError, NoNodeError
+from bkctl.errors import (
+    BadVersionError,
+    MetadataAccessError,
+    MetadataStoreError,
+    NodeExistsError,
+    NoNodeError,
+)
 from bkctl.formats.bounded_json import parse_json
 from bkctl.metadata.api import ANY_VERSION, MetadataTree, Node, SessionState
 from bkctl.metadata.generations import timeline_path
@@ -21,6 +30,9 @@ from bkctl.types import BookieId, LedgerId
 
 _READS_AT_ONCE = 500
 _COPIES_MAX = 200  # that are recorded for one ledger
+
+log = logging.getLogger(__name__)
+_warned = WeakSet[MetadataTree]()
 
 Position = tuple[int, int]
 """The first entry of a segment, and an index in its ensemble."""
@@ -48,14 +60,15 @@ class SpaceClaims:
         if wanted == before:
             return
         self._published = path, b""
-        if not claimed:
-            await self._tree.delete_if_exists(path)
-        else:
-            try:
-                await self._tree.set(path, data, ANY_VERSION)
-            except NoNodeError:
-                await self._tree.create(path, data, ephemeral=True, parents=True)
-        self._published = wanted
+        with _unless_refused(self._tree):
+            if not claimed:
+                await self._tree.delete_if_exists(path)
+            else:
+                try:
+                    await self._tree.set(path, data, ANY_VERSION)
+                except NoNodeError:
+                    await self._tree.create(path, data, ephemeral=True, parents=True)
+            self._published = wanted
 
     async def close(self) -> None:
         """Withdraw the claims. If the store is unavailable, that happens when it returns."""
@@ -73,9 +86,11 @@ class SpaceClaims:
 
     async def of_others(self) -> dict[str, dict[str, int]]:
         """Return the claims of each other owner, including all that were published before the call."""
-        await self._tree.sync(self._base)
-        names = [name for name in await self._tree.child_names(self._base) if name != self.name]
-        return await _read_all(self._tree, self._base, names)
+        with _unless_refused(self._tree):
+            await self._tree.sync(self._base)
+            names = [name for name in await self._tree.child_names(self._base) if name != self.name]
+            return await _read_all(self._tree, self._base, names)
+        return {}
 
 
 class CopyRecords:
@@ -90,8 +105,10 @@ class CopyRecords:
 
     async def ledgers(self) -> set[LedgerId]:
         """Return the ledgers that have a record."""
-        names = await self._tree.child_names(self._base)
-        return {LedgerId(int(name)) for name in names if name.isdecimal() and len(name) < 20}
+        with _unless_refused(self._tree):
+            names = await self._tree.child_names(self._base)
+            return {LedgerId(int(name)) for name in names if name.isdecimal() and len(name) < 20}
+        return set()
 
     async def all(self) -> dict[LedgerId, set[BookieId]]:
         """Return the targets of each ledger."""
@@ -128,26 +145,29 @@ class CopyRecords:
             await self._update(ledger_id, lambda _, time_ms: time_ms < limit_ms, {})
 
     async def _read(self, ledger_id: LedgerId) -> dict[str, int]:
-        return _decode(await self._tree.get_if_exists(f"{self._base}/{ledger_id}"))
+        with _unless_refused(self._tree):
+            return _decode(await self._tree.get_if_exists(f"{self._base}/{ledger_id}"))
+        return {}
 
     async def _update(
         self, ledger_id: LedgerId, is_removed: Callable[[str, int], bool], added: dict[str, int]
     ) -> None:
         path = f"{self._base}/{ledger_id}"
-        while True:
-            node = await self._tree.get_if_exists(path)
-            kept = [each for each in _decode(node).items() if not is_removed(*each)]
-            new = dict(kept[-_COPIES_MAX:]) | added
-            data = json.dumps(new).encode()
-            with suppress(BadVersionError, NodeExistsError, NoNodeError):
-                if node is None:
-                    if new:
-                        await self._tree.create(path, data, parents=True)
-                elif not new:
-                    await self._tree.delete(path, node.stat.version)
-                elif data != node.data:
-                    await self._tree.set(path, data, node.stat.version)
-                return
+        with _unless_refused(self._tree):
+            while True:
+                node = await self._tree.get_if_exists(path)
+                kept = [each for each in _decode(node).items() if not is_removed(*each)]
+                new = dict(kept[-_COPIES_MAX:]) | added
+                data = json.dumps(new).encode()
+                with suppress(BadVersionError, NodeExistsError, NoNodeError):
+                    if node is None:
+                        if new:
+                            await self._tree.create(path, data, parents=True)
+                    elif not new:
+                        await self._tree.delete(path, node.stat.version)
+                    elif data != node.data:
+                        await self._tree.set(path, data, node.stat.version)
+                    return
 
 
 async def read_claims(tree: MetadataTree, root: str) -> list[dict[str, int]]:
@@ -160,6 +180,19 @@ def _claims_path(root: str) -> str:
     return f"{timeline_path(root)}/claims"
 
 
+@contextmanager
+def _unless_refused(tree: MetadataTree) -> Iterator[None]:
+    """End the block if an ACL or a quota refuses a request, and warn once."""
+    try:
+        yield
+    except MetadataStoreError as error:
+        if type(error) not in (MetadataAccessError, MetadataStoreError):
+            raise
+        if tree not in _warned:
+            _warned.add(tree)
+            log.warning("copies of replicas are not coordinated with other processes: %s", error)
+
+
 def _key(bookie_id: BookieId, position: Position) -> str:
     return f"{bookie_id}/{position[0]}/{position[1]}"
 
@@ -170,9 +203,10 @@ def _target(key: str) -> BookieId:
 
 async def _read_all(tree: MetadataTree, parent: str, names: list[str]) -> dict[str, dict[str, int]]:
     found: dict[str, dict[str, int]] = {}
-    for batch in batched(names, _READS_AT_ONCE):
-        nodes = await tree.get_many([f"{parent}/{name}" for name in batch])
-        found.update(zip(batch, map(_decode, nodes), strict=True))
+    with _unless_refused(tree):
+        for batch in batched(names, _READS_AT_ONCE):
+            nodes = await tree.get_many([f"{parent}/{name}" for name in batch])
+            found.update(zip(batch, map(_decode, nodes), strict=True))
     return found
 
 

@@ -234,7 +234,7 @@ class GapCheck:
                 self._rejecting.discard(fragment.bookie_id)
                 return True
             try:
-                await replicator.replacement(metadata, fragment)
+                await replicator.targets.replacement(metadata, fragment)
                 return True
             except NotEnoughBookiesError as error:
                 if not await replicator.rejects(ledger_id, metadata, fragment):

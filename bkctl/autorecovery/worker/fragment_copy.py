@@ -19,7 +19,7 @@ from functools import partial
 from itertools import islice
 
 from bkctl.autorecovery.statistics import WorkerStatistics
-from bkctl.autorecovery.worker.space_budget import SendGuard, unlimited
+from bkctl.autorecovery.worker.space_budget import SendGuard
 from bkctl.autorecovery.worker.throttle import ReplicationThrottle
 from bkctl.client.repair.entry_copier import EntryCopier, Salvage
 from bkctl.errors import BookKeeperError
@@ -53,7 +53,7 @@ class FragmentCopy:
         copier: EntryCopier,
         throttle: ReplicationThrottle,
         statistics: WorkerStatistics,
-        guard: SendGuard = unlimited,
+        guard: SendGuard,
     ) -> None:
         self._sources = sources
         self._target = target

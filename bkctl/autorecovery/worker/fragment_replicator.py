@@ -13,35 +13,30 @@ Invariants:
    that only the ranges with such entries keep the old bookie.
 5. A reserved bookie does not join an ensemble, because it may stop at any time.
 6. A bookie that keeps rejecting its missing entries, or lacks the space for them, is replaced.
-7. A copy holds a claim of `space_budget`. Unless it is small, its target is recorded before the first entry
-   is sent, and the next attempt prefers that target.
 
 Source: upstream LedgerFragmentReplicator.
 """
 
 import asyncio
 import logging
-from collections.abc import Collection, Sequence
-from contextlib import suppress
+from collections.abc import Sequence
 from dataclasses import replace
 from functools import partial
-from typing import NamedTuple
 
 from bkctl.autorecovery.auditor.bookie_check import BookieCheck
 from bkctl.autorecovery.statistics import WorkerStatistics
 from bkctl.autorecovery.worker.copy_size import SMALL_COPY_BYTES, measure_copy
-from bkctl.autorecovery.worker.fragment_copy import SYNCING_WRITES, FragmentCopy, TargetRejectedError
+from bkctl.autorecovery.worker.fragment_copy import FragmentCopy, TargetRejectedError
 from bkctl.autorecovery.worker.space_budget import NoSpaceError, SendGuard, Shortage, SpaceBudget, unlimited
+from bkctl.autorecovery.worker.target_choice import PlannedCopy, TargetChoice
 from bkctl.autorecovery.worker.throttle import ReplicationThrottle
 from bkctl.client.bookkeeper import BookKeeper
-from bkctl.client.ensemble.bookie_watcher import BookieWatcher
 from bkctl.client.repair.entry_copier import EntryCopier
 from bkctl.errors import (
     BookieHandleNotAvailableError,
     BookKeeperError,
     ConflictError,
     MetadataVersionError,
-    NotEnoughBookiesError,
     ReadError,
     WriteError,
     WriteOnReadOnlyBookieError,
@@ -49,7 +44,6 @@ from bkctl.errors import (
 from bkctl.formats.entry_set import EntrySet
 from bkctl.formats.ledger_metadata import is_same_ledger
 from bkctl.formats.loss_record import LossRecord
-from bkctl.metadata.copies import CopyRecords, Position
 from bkctl.metadata.decommissioned import first_decommissioned
 from bkctl.quorum.gaps import Gap
 from bkctl.replicas.fragments import (
@@ -80,32 +74,6 @@ class OpenFragmentRejectedError(WriteError):
     """A bookie keeps rejecting its entries, and cannot be replaced while their segment is open."""
 
 
-class Candidates(NamedTuple):
-    """A snapshot of the writable bookies, and of the bookies in maintenance."""
-
-    chooser: BookieWatcher
-    reserved: frozenset[BookieId]
-
-
-class _Copy(NamedTuple):
-    """A copy that needs a target. `remainders` has the bytes that the targets of earlier attempts lack."""
-
-    ledger_id: LedgerId
-    metadata: LedgerMetadata
-    fragment: LedgerFragment
-    excused: EntrySet | None
-    size_bytes: int
-    remainders: dict[BookieId, int]
-
-    @property
-    def position(self) -> Position:
-        return self.fragment.segment.first_entry_id, self.fragment.index
-
-    @property
-    def is_recorded(self) -> bool:
-        return self.size_bytes >= SMALL_COPY_BYTES
-
-
 class FragmentReplicator:
     """Re-replicates fragments of any ledger."""
 
@@ -127,45 +95,11 @@ class FragmentReplicator:
         self._throttle = throttle
         self.statistics = WorkerStatistics()
         self.budget = SpaceBudget(client, ignore_space=ignore_space)
-        self._records = CopyRecords(client.metadata.tree, client.metadata.root)
-        self._evacuating = evacuating
+        self.targets = TargetChoice(client, bookie_check.checker, self.budget, evacuating)
         self._rejecting_until_s: dict[BookieId, float] = {}
         self._blocked: dict[
             tuple[LedgerId, LedgerFragment, bool], EntrySet
         ] = {}  # fragments of which nothing can move
-
-    async def snapshot(self) -> Candidates:
-        """Read the candidates once, for a preview of many replacements."""
-        client = self._client
-        return Candidates(await client.chooser.snapshot(), await client.metadata.maintenance.reserved())
-
-    async def replacement(
-        self,
-        metadata: LedgerMetadata,
-        fragment: LedgerFragment,
-        snapshot: Candidates | None = None,
-        passed_over: Collection[BookieId] = (),
-    ) -> BookieId:
-        """Choose a bookie to replace that of the fragment, among the current bookies or a `snapshot`.
-
-        Raises NotEnoughBookiesError.
-        """
-        ensemble = metadata.segment_at(fragment.segment.first_entry_id).ensemble
-        client = self._client
-        chooser, reserved = snapshot or (client.chooser, await client.metadata.maintenance.reserved())
-        chosen = await chooser.replacements(
-            metadata,
-            ensemble,
-            {fragment.index: fragment.bookie_id},
-            self._evacuating.union(fragment.segment.ensemble, reserved, passed_over),
-        )
-        if not chosen:
-            excluded = f" (in maintenance: {', '.join(sorted(reserved))})" if reserved else ""
-            where = " on a host without another replica" if (await chooser.hosts()).declared else ""
-            raise NotEnoughBookiesError(
-                f"no writable bookie is left{where} to replace {fragment.bookie_id}{excluded}"
-            )
-        return chosen[fragment.index]
 
     async def fill(
         self,
@@ -201,11 +135,10 @@ class FragmentReplicator:
         given_up = given_up or EntrySet(full_fragment.entries.step)
         excused = given_up | LossRecord.of(metadata).entries
         await self._require_progress(ledger_id, metadata, full_fragment, excused)
-        copy = await self._prepare(ledger_id, metadata, full_fragment, excused)
-        target, unreadable = await self._copy_to_another(copy, shortages)
+        copy = await self._plan(ledger_id, metadata, full_fragment, excused)
+        target, unreadable = await self.targets.run(copy, shortages)
         await self._replace_bookie(ledger_id, metadata, full_fragment, target, unreadable, given_up)
-        if copy.is_recorded:
-            await self._records.remove(ledger_id, target, copy.position)
+        await self.targets.finish(copy, target)
 
     async def rejects(self, ledger_id: LedgerId, metadata: LedgerMetadata, fragment: LedgerFragment) -> bool:
         """Return whether a bookie keeps rejecting the first and the last entry of a fragment with gaps."""
@@ -322,8 +255,8 @@ class FragmentReplicator:
             if full_fragment.stripe.entries(gaps) & required:
                 log.warning("ledger %d: %s lacks entries that it was sent; copying again", ledger_id, target)
                 missing = replace(full_fragment, gaps=gaps, to=target, alternatives=())
-                copy = await self._prepare(ledger_id, metadata, missing, None)
-                unreadable |= (await self._copy_to_another(copy))[1]
+                copy = await self._plan(ledger_id, metadata, missing, None)
+                unreadable |= (await self.targets.run(copy))[1]
                 continue
             # Without the lock, the target may delete its replica as over-replicated at any time.
             if not await self._client.metadata.underreplication.holds_lock(ledger_id):
@@ -387,92 +320,16 @@ class FragmentReplicator:
             await self._sources(ledger_id, metadata, fragment, lacking), metadata, entries
         )
 
-    async def _prepare(
+    async def _plan(
         self,
         ledger_id: LedgerId,
         metadata: LedgerMetadata,
         fragment: LedgerFragment,
         excused: EntrySet | None,
-    ) -> _Copy:
-        """Measure a copy, and what the targets of its earlier attempts still lack."""
+    ) -> PlannedCopy:
         measure = partial(self._measure, ledger_id, metadata, fragment)
-        copy = _Copy(ledger_id, metadata, fragment, excused, await measure(fragment.entries), {})
-        find_missing = partial(
-            self._bookie_check.checker.find_missing_entries, ledger_id, metadata, fragment.stripe
-        )
-        for target in await self._records.targets(ledger_id, copy.position) if copy.is_recorded else ():
-            if target in await self._client.chooser.writable():
-                with suppress(BookKeeperError):
-                    lacking_bytes = await measure(fragment.stripe.entries(await find_missing(target)))
-                    syncing_bytes = SYNCING_WRITES * copy.size_bytes // fragment.entries.count
-                    copy.remainders[target] = min(copy.size_bytes, lacking_bytes + syncing_bytes)
-        return copy
-
-    async def _copy_to_another(
-        self, copy: _Copy, known: Sequence[Shortage] = ()
-    ) -> tuple[BookieId, EntrySet]:
-        """Copy to the first bookie that has space and accepts the entries. Return it and the unreadable ones.
-
-        A bookie that must first collect garbage is the last choice. Raises NoSpaceError, which includes the
-        `known` shortages, or the error of a bookie that rejects the entries.
-        """
-        refused: dict[BookieId, BookKeeperError] = {}
-        full: dict[BookieId, Shortage] = {}
-        collecting: set[BookieId] = set()
-        snapshot = None
-        while True:
-            try:
-                target: BookieId | None = await self._choose(copy, snapshot, {*full, *refused})
-            except NotEnoughBookiesError:
-                if not (full or refused or known):
-                    raise
-                target = None
-            if target is None:
-                untried = (b for b in full if b not in collecting and self.budget.has_space([full[b]]))
-                if (target := next(untried, None)) is None:
-                    break
-                collecting.add(target)
-                del full[target]
-            try:
-                with_garbage = target in collecting or target in copy.remainders
-                return target, await self._claim_and_copy(copy, target, with_garbage=with_garbage)
-            except TargetRejectedError as error:
-                refused[target] = error.reason
-                self._client.chooser.report_failure(target)  # so it is the last choice, for other ledgers too
-            except NoSpaceError as error:
-                if (
-                    error.is_contended and error.has_begun
-                ):  # it continues there, unless the space is really gone
-                    raise
-                full[target] = error.shortages[0]
-                if copy.fragment.to is None and (snapshot is None or error.has_begun):
-                    snapshot = await self.snapshot()
-                    await self.budget.refresh(
-                        {*await snapshot.chooser.writable()} - {*copy.fragment.segment.ensemble}
-                    )
-        raise NoSpaceError([*known, *full.values()]) if full or not refused else refused.popitem()[1]
-
-    async def _choose(
-        self, copy: _Copy, snapshot: Candidates | None, tried: set[BookieId]
-    ) -> BookieId | None:
-        """Choose the next target, preferring one that has a part. Raises as `replacement` does."""
-        metadata, fragment = copy.metadata, copy.fragment
-        begun = sorted(copy.remainders.keys() - tried, key=lambda b: (copy.remainders[b], b))
-        if fragment.to is not None:
-            planned = [fragment.to, *(b for b in fragment.alternatives if b not in fragment.segment.ensemble)]
-            return next((b for b in [*begun, *planned] if b in planned and b not in tried), None)
-        for target in begun:
-            with suppress(NotEnoughBookiesError):
-                others = {*await self._client.chooser.writable(), *tried} - {target}
-                return await self.replacement(metadata, fragment, snapshot, others)
-        return await self.replacement(metadata, fragment, snapshot, tried)
-
-    async def _claim_and_copy(self, copy: _Copy, target: BookieId, *, with_garbage: bool) -> EntrySet:
-        ledger_id, size_bytes = copy.ledger_id, copy.remainders.get(target, copy.size_bytes)
-        async with self.budget.claim(ledger_id, target, size_bytes, with_garbage=with_garbage) as guard:
-            if copy.is_recorded:
-                await self._records.add(ledger_id, target, copy.position, now_ms())
-            return await self._copy(ledger_id, copy.metadata, copy.fragment, target, guard, copy.excused)
+        send = partial(self._copy, ledger_id, metadata, fragment, excused=excused)
+        return await self.targets.plan(ledger_id, metadata, fragment, measure, send)
 
     async def _copy(
         self,

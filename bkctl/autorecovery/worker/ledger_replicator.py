@@ -192,7 +192,7 @@ class LedgerReplicator:
         if wait_s := self.writer_wait_s(ledger_id, found.confirmed):
             return wait_s
         if found.metadata.state is MetadataState.OPEN:
-            await self._fragment_replicator.replacement(found.metadata, lost[0])
+            await self._fragment_replicator.targets.replacement(found.metadata, lost[0])
         log.info(
             "ledger %d: its writer is gone or idle, and %s is lost: closing it", ledger_id, lost[0].bookie_id
         )

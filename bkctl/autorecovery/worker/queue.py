@@ -45,7 +45,7 @@ class ReplicationQueue:
         self,
         wait_s_max: float,
         shuffle: Callable[[list[Any]], None],
-        has_space: Callable[[Sequence[Shortage]], bool] = lambda _: False,
+        has_space: Callable[[Sequence[Shortage]], bool],
     ) -> None:
         self.in_progress: set[LedgerId] = set()
         self._wait_ms_max = int(wait_s_max * 1000)
@@ -79,9 +79,8 @@ class ReplicationQueue:
         free = (i for i in marked if i not in self.in_progress and i not in self._others)
         return [i for i in free if self._is_due(i)]
 
-    def add(self, marked: Collection[LedgerId], ranks: Mapping[LedgerId, Rank] | None = None) -> None:
-        """Add marked ledgers to the scan. With `ranks`, only the ledgers that have one are handed out."""
-        ranks = dict.fromkeys(marked, (0, False)) if ranks is None else ranks
+    def add(self, marked: Collection[LedgerId], ranks: Mapping[LedgerId, Rank]) -> None:
+        """Add marked ledgers to the scan. Only those in `ranks` are handed out."""
         due, groups = self.due(ranks), defaultdict[tuple[bool, Rank], list[LedgerId]](list)
         self._shuffle(due)
         for ledger_id in sorted(due, key=lambda each: (each < due[-1], each), reverse=True):
@@ -131,12 +130,12 @@ class ReplicationQueue:
             del part[ledger_id]
         self._cleaned += 1
 
-    def pause_s(self, now_s: float) -> float:
-        """Return how long the next ledger must wait for the head start of more urgent ones."""
+    def must_pause(self, now_s: float) -> bool:
+        """Return whether the next ledger must wait for the head start of more urgent ones."""
         rank, until_s = self._taken
-        return max(0, until_s - now_s) if self._next and self._next[-1][0] > rank else 0
+        return now_s < until_s and bool(self._next) and self._next[-1][0] > rank
 
-    def take(self, now_s: float = 0) -> LedgerId | None:
+    def take(self, now_s: float) -> LedgerId | None:
         """Return a ledger of the next group, or None. Report back with `refused`, `leave` or `failed`."""
         if not self._next:
             return None
@@ -164,7 +163,7 @@ class ReplicationQueue:
             self._note(ledger_id, 0, "", until_s)
 
     def failed(
-        self, ledger_id: LedgerId, why: str, now_s: float, shortages: Sequence[Shortage] = ()
+        self, ledger_id: LedgerId, why: str, now_s: float, shortages: Sequence[Shortage]
     ) -> tuple[float, bool]:
         """Record a failure. Return the back-off, and whether the reason differs from the last one."""
         self.in_progress.discard(ledger_id)

@@ -168,8 +168,11 @@ class ReplicationWorker:
                 await self._news.wait()
                 continue
             now_s = asyncio.get_running_loop().time()
-            if (pause_s := self._queue.pause_s(now_s)) or (ledger_id := self._queue.take(now_s)) is None:
-                await asyncio.sleep(pause_s and _HEAD_START_POLL_S)
+            if self._queue.must_pause(now_s):
+                await asyncio.sleep(_HEAD_START_POLL_S)
+                continue
+            if (ledger_id := self._queue.take(now_s)) is None:
+                await asyncio.sleep(0)  # a whole group was skipped
                 continue
             self._locked.add(ledger_id)
             if not await self._underreplication.lock(ledger_id, self._holder):

@@ -271,6 +271,12 @@ class Decommission:
             self._result.removed, self._result.remaining = False, {}
             while not self._result.removed and not self._result.remaining:
                 await self._empty_and_remove()
+            if self._result.remaining and self._bookie_id in await self._client.chooser.read_only():
+                notify(
+                    self._progress,
+                    f"bookie {self._bookie_id} stays read-only; to use it again instead of removing it, run"
+                    f" 'bkctl bookie readonly off {self._bookie_id}'",
+                )
 
     async def _check(self, _reserved: frozenset[BookieId]) -> None:
         current = await plan_decommission(

@@ -18,7 +18,8 @@ from typing import NamedTuple
 
 from bkctl.autorecovery.auditor.bookie_check import ledger_bookies
 from bkctl.autorecovery.components import replication_components
-from bkctl.autorecovery.worker.fragment_replicator import Candidates, FragmentReplicator
+from bkctl.autorecovery.worker.fragment_replicator import FragmentReplicator
+from bkctl.autorecovery.worker.target_choice import Candidates
 from bkctl.autorecovery.worker.throttle import ReplicationThrottle
 from bkctl.client.bookkeeper import BookKeeper
 from bkctl.errors import (
@@ -313,7 +314,7 @@ async def open_preview(
 ) -> AsyncIterator[Callable[[LedgerId, LedgerMetadata], Awaitable[None]]]:
     """Yield a function that passes the moves of one ledger to `on_move`."""
     async with open_evacuation(client, evacuating, RecoveryOptions(excluded=excluded)) as (_, replicator):
-        snapshot = await replicator.snapshot()
+        snapshot = await replicator.targets.snapshot()
 
         async def preview(ledger_id: LedgerId, metadata: LedgerMetadata) -> None:
             moves, _ = await choose_replacements(replicator, ledger_id, metadata, evacuating, snapshot)
@@ -339,7 +340,7 @@ async def choose_replacements(
     for fragment, needs_close in fragments:
         new, problem = None, None
         try:
-            new = await replicator.replacement(metadata, fragment, snapshot)
+            new = await replicator.targets.replacement(metadata, fragment, snapshot)
             metadata = with_replacement(metadata, fragment, new) or metadata
         except NotEnoughBookiesError as error:
             problem = str(error)

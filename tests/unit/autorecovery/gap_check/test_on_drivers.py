@@ -1,10 +1,11 @@
-"""The election and the progress of the gap check work on every kind of metadata store."""
+"""The nodes of the gap check, and the claims and records of copies, work on every kind of metadata store."""
 
 import asyncio
 
 import pytest
 
 from bkctl.autorecovery.gap_check.backlog import Backlog
+from bkctl.metadata.copies import CopyRecords, SpaceClaims
 from bkctl.metadata.gap_check import GapCheckNodes
 from bkctl.metadata.store import MetadataStore
 from bkctl.types import LedgerMetadata, Segment
@@ -27,7 +28,7 @@ def driver(request, tmp_path):
     if request.param == "sqlite":
         yield SqliteDriver(tmp_path)
     elif request.param == "zookeeper":
-        yield ZooKeeperDriver(request.getfixturevalue("zookeeper_server"), "/gap-check")
+        yield ZooKeeperDriver(request.getfixturevalue("zookeeper_server"), f"/{request.function.__name__}")
     else:
         with OxiaServer(()) as server:
             server.add_namespace("gap-check")
@@ -60,6 +61,25 @@ async def test_the_next_process_continues_with_the_unfinished_and_the_new_ledger
         assert backlog.take() == [20_000]
         await backlog.discover()
         assert 10**10 + 1 in backlog.take()
+    finally:
+        await first.close()
+        await second.close()
+
+
+async def test_a_claim_ends_with_its_session_and_the_record_of_a_copy_stays(driver):
+    first, second = [
+        await MetadataStore.open("memory:///copies", create=True, tree=driver.tree()) for _ in "ab"
+    ]
+    try:
+        claims, observer = (SpaceClaims(each.tree, each.root, 0) for each in (first, second))
+        assert await observer.of_others() == {}
+        for size in 7, 5:
+            await claims.publish({"b1/0": size})
+            assert await observer.of_others() == {claims.name: {"b1/0": size}}
+        await CopyRecords(first.tree, first.root).add(3, "b1:3181", (0, 1), 10)
+        await first.close()
+        assert await observer.of_others() == {}
+        assert await CopyRecords(second.tree, second.root).targets(3, (0, 1)) == ["b1:3181"]
     finally:
         await first.close()
         await second.close()

@@ -3,6 +3,7 @@
 import asyncio
 from contextlib import asynccontextmanager
 from dataclasses import replace
+from functools import partial
 from unittest.mock import AsyncMock
 
 import pytest
@@ -10,6 +11,7 @@ import pytest
 from bkctl.autorecovery import components
 from bkctl.autorecovery.worker.replication_worker import ReplicationWorker
 from bkctl.autorecovery.worker.space_budget import NoSpaceError
+from bkctl.errors import MetadataAccessError, MetadataStoreError, WriteError
 from bkctl.metadata.copies import CopyRecords
 from bkctl.operations import BookKeeperAdmin
 from bkctl.operations.bookies.evacuation import closed_fragments_on
@@ -230,3 +232,41 @@ async def test_old_records_of_copies_expire(cluster):
             await records.add(ledger_id, bookie_id, (0, 0), time_ms)
         await records.remove_older(20)
         assert await records.all() == {1: {B2}}
+
+
+@pytest.mark.parametrize(
+    ("error", "methods"),
+    [(MetadataStoreError, ["create"]), (MetadataAccessError, ["create", "set", "delete", "get", "children"])],
+)
+async def test_a_store_that_refuses_claims_leaves_a_local_budget(
+    cluster, monkeypatch, caplog, error, methods
+):
+    async def refusing(method, path, *others, **named):
+        if "/claims" in path or "/copies" in path:
+            raise error("refused")
+        return await method(path, *others, **named)
+
+    await write(cluster, 4, 300_000), await write(cluster, 4, 300_000)
+    spare = add_spare(cluster, 2_000_000)
+    async with cluster.client() as client:
+        for name in methods:
+            monkeypatch.setattr(
+                client.metadata.tree, name, partial(refusing, getattr(client.metadata.tree, name))
+            )
+        await lose_bookie(cluster, client, B1)
+        async with workers(cluster, client):
+            assert [*map(len, spare.ledgers.values())] == [4]
+    assert caplog.text.count("not coordinated") == 1
+
+
+async def test_an_unfinished_decommission_explains_how_to_keep_the_bookie(cluster):
+    await write(cluster)
+    add_spare(cluster, SIZE).refuse = WriteError("refused")
+    async with cluster.client() as client:
+        admin, events, store = BookKeeperAdmin.from_client(client), [], client.metadata
+        await store.tree.create(f"{store.root}/available/readonly/{B1}", parents=True)
+        await store.tree.delete_if_exists(f"{store.root}/available/{B1}")
+        assert not (
+            await admin.decommission(await admin.plan_decommission(B1), progress=events.append)
+        ).removed
+    assert "bkctl bookie readonly off b1" in str(events)

@@ -15,7 +15,7 @@ A, B, C = map(LedgerId, (1, 2, 3))
 
 
 def _queue() -> ReplicationQueue:
-    return ReplicationQueue(320, shuffle=lambda ledger_ids: None)
+    return ReplicationQueue(320, shuffle=lambda ledger_ids: None, has_space=lambda _: False)
 
 
 def _see(
@@ -23,13 +23,13 @@ def _see(
 ) -> None:
     agenda.begin(now_s, others)
     for ledger_id in marked:
-        agenda.add([ledger_id])
+        agenda.add([ledger_id], {ledger_id: (0, False)})
     agenda.end()
 
 
 def _taken(agenda: ReplicationQueue) -> list[LedgerId]:
     taken = []
-    while (ledger_id := agenda.take()) is not None:
+    while (ledger_id := agenda.take(0)) is not None:
         taken.append(ledger_id)
     return taken
 
@@ -39,7 +39,7 @@ def test_what_cannot_be_repaired_is_tried_ever_less_often() -> None:
     for _ in range(8):
         _see(agenda, [A], now_s)
         assert _taken(agenda) == [A]
-        wait_s, is_new = agenda.failed(A, "no bookie is left", now_s)
+        wait_s, is_new = agenda.failed(A, "no bookie is left", now_s, ())
         assert is_new == (not waits)
         waits.append(wait_s)
         _see(agenda, [A], now_s + wait_s - 0.1)
@@ -51,8 +51,8 @@ def test_what_cannot_be_repaired_is_tried_ever_less_often() -> None:
 def test_ledgers_that_were_never_tried_go_first() -> None:
     agenda = _queue()
     _see(agenda, [A], 0)
-    agenda.take()
-    agenda.failed(A, "why", 0)
+    agenda.take(0)
+    agenda.failed(A, "why", 0, ())
     _see(agenda, [A, B, C], 1000)
     assert _taken(agenda)[2:] == [A]
 
@@ -60,11 +60,11 @@ def test_ledgers_that_were_never_tried_go_first() -> None:
 def test_a_ledger_in_flight_is_not_taken_again_and_one_without_a_mark_is_forgotten() -> None:
     agenda = _queue()
     _see(agenda, [A, B], 0)
-    taken = agenda.take()
+    taken = agenda.take(0)
     assert taken is not None
     _see(agenda, [A, B], 0)
     assert _taken(agenda) == [{A: B, B: A}[taken]]
-    agenda.failed(A, "why", 0)
+    agenda.failed(A, "why", 0, ())
     _see(agenda, [], 0)
     _see(agenda, [A], 0)
     assert not agenda.is_empty, "it was whole in between"
@@ -79,8 +79,8 @@ def test_a_ledger_in_flight_is_not_taken_again_and_one_without_a_mark_is_forgott
 def test_new_bookies_end_all_waits() -> None:
     agenda = _queue()
     _see(agenda, [A], 0)
-    agenda.take()
-    agenda.failed(A, "why", 0)
+    agenda.take(0)
+    agenda.failed(A, "why", 0, ())
     agenda.reset_backoff()
     _see(agenda, [A], 1)
     assert not agenda.is_empty
@@ -89,13 +89,13 @@ def test_new_bookies_end_all_waits() -> None:
 def test_a_failure_is_remembered_while_another_worker_tries() -> None:
     agenda = _queue()
     _see(agenda, [A], 0)
-    agenda.take()
-    agenda.failed(A, "why", 0)
+    agenda.take(0)
+    agenda.failed(A, "why", 0, ())
     _see(agenda, [A], 20, others=(A,))
     assert agenda.is_empty
     _see(agenda, [A], 20)
-    agenda.take()
-    assert agenda.failed(A, "why", 20) == (20, False)
+    agenda.take(0)
+    assert agenda.failed(A, "why", 20, ()) == (20, False)
 
 
 class OnlyLookedUp(ShardedDict[Any]):
@@ -110,7 +110,7 @@ def test_no_step_goes_through_all_that_failed(monkeypatch: pytest.MonkeyPatch) -
     agenda, marked = _queue(), [LedgerId(number) for number in range(100)]
     _see(agenda, marked, 0)
     for ledger_id in _taken(agenda):
-        agenda.failed(ledger_id, "no bookie is left", 0)
+        agenda.failed(ledger_id, "no bookie is left", 0, ())
     agenda.reset_backoff()
     _see(agenda, marked, 1)
     assert len(_taken(agenda)) == 100
@@ -124,9 +124,9 @@ def test_no_step_goes_through_all_that_failed(monkeypatch: pytest.MonkeyPatch) -
 def test_ledgers_are_taken_in_the_order_of_their_ids_from_a_random_start() -> None:
     starts = set()
     for seed in range(5):
-        queue = ReplicationQueue(60, random.Random(seed).shuffle)
+        queue = ReplicationQueue(60, random.Random(seed).shuffle, lambda _: False)
         queue.begin(0)
-        queue.add(range(100))
+        queue.add(range(100), dict.fromkeys(range(100), (0, False)))
         queue.end()
         taken = [queue.take(0) for _ in range(100)]
         assert taken == [(taken[0] + step) % 100 for step in range(100)]
