@@ -11,13 +11,20 @@ import signal
 import tempfile
 import time
 from pathlib import Path
+from typing import NamedTuple
 
 from bkctl.admin.rpc.client import AdminClient
 from bkctl.client import BookKeeper
 from bkctl.types import Address
 from tests.support.cluster import Cluster
-from tests.support.disks import HDD, UNLIMITED
+from tests.support.disks import HDD, UNLIMITED, VolumeCounts
 from tests.support.ports import free_port
+
+
+class Result(NamedTuple):
+    copied_mb: float
+    took_s: float
+    disk: VolumeCounts
 
 
 async def _write(uri: str, admin_port: int, options: argparse.Namespace) -> None:
@@ -38,7 +45,7 @@ async def _write(uri: str, admin_port: int, options: argparse.Namespace) -> None
                 await client.delete_ledger(ledger.ledger_id)
 
 
-def _measure(cluster: Cluster, options: argparse.Namespace) -> str:
+def measure(cluster: Cluster, options: argparse.Namespace) -> Result:
     admin_port = free_port()
     source = cluster.add(
         "source",
@@ -60,14 +67,10 @@ def _measure(cluster: Cluster, options: argparse.Namespace) -> str:
     cluster.run("bookie", "recover", "source", "--yes", *(["--rate", options.rate] if options.rate else []))
     took_s, counts = time.monotonic() - began_s, disk.counts
     assert counts.read_bytes, "no read reached the disk; set TMPDIR to a directory that is not on a tmpfs"
-    return (
-        f"copied {copied_mb:.0f} MB: {copied_mb * 1e9 / counts.busy_ns:.1f} MB per busy second,"
-        f" {copied_mb / took_s:.1f} MB/s; the disk read {counts.read_bytes / 1e6:.0f} MB with"
-        f" {counts.operations:,} seeks"
-    )
+    return Result(copied_mb, took_s, counts)
 
 
-def main() -> None:
+def parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.ArgumentDefaultsHelpFormatter
     )
@@ -79,10 +82,19 @@ def main() -> None:
     add("--every", type=int, default=1, metavar="N", help="copy only every Nth ledger")
     add("--restart", action="store_true", help="restart the source, so that it has not measured its disk")
     add("--rate", help="a fixed limit instead of the adaptive one, such as 200M")
-    options = parser.parse_args()
+    return parser
+
+
+def main() -> None:
+    options = parser().parse_args()
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the data is removed
     with tempfile.TemporaryDirectory() as home, Cluster(Path(home)) as cluster:
-        print(_measure(cluster, options))
+        copied_mb, took_s, disk = measure(cluster, options)
+    print(
+        f"copied {copied_mb:.0f} MB: {copied_mb * 1e9 / disk.busy_ns:.1f} MB per busy second,"
+        f" {copied_mb / took_s:.1f} MB/s; the disk read {disk.read_bytes / 1e6:.0f} MB with"
+        f" {disk.operations:,} seeks"
+    )
 
 
 if __name__ == "__main__":

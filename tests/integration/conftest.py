@@ -1,10 +1,12 @@
 """Default fixtures of the integration tests. A module overrides them if it needs another cluster."""
 
+import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
+from tests.support.child_site import fixed_disk
 from tests.support.cluster import Cluster
 from tests.support.command_line import CommandLine
 
@@ -45,3 +47,12 @@ def local_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[CommandL
     yield command_line
     command_line.end_all()
     assert command_line.run("cluster", "down").returncode == 0
+
+
+@pytest.fixture
+def on_disk(monkeypatch):
+    """Yield a directory whose files can leave the page cache, unlike those of a tmpfs at /tmp."""
+    with tempfile.TemporaryDirectory(dir="/var/tmp") as name:
+        disk = fixed_disk.describe(name, total_bytes=256 << 30, free_bytes=160 << 30)
+        monkeypatch.setenv(fixed_disk.VARIABLE, disk)
+        yield Path(name)

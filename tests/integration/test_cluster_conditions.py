@@ -5,12 +5,10 @@ A busy machine only makes things slower, so every bound on a time is a lower one
 
 import subprocess
 import sys
-import tempfile
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from dataclasses import replace
-from pathlib import Path
 
 import psutil
 import pytest
@@ -19,7 +17,6 @@ from bkctl.client import BlockingBookKeeper
 from bkctl.formats.service_info import ADMIN_GRPC, BOOKIE_RPC, decode
 from bkctl.metadata.store import MetadataStore
 from tests.support.bookie_process import index_processes
-from tests.support.child_site import fixed_disk
 from tests.support.cluster import Cluster
 from tests.support.disks import UNLIMITED, Disks, Speed
 from tests.support.link import ZOOKEEPER, Link
@@ -57,15 +54,6 @@ def read(client, ledger_id):
 
 def python(condition, program, **options):
     return subprocess.Popen([*condition.prefix, sys.executable, "-Sc", f"import os\n{program}"], **options)
-
-
-@pytest.fixture
-def on_disk(monkeypatch):
-    """Yield a directory whose files can leave the page cache, unlike those of a tmpfs at /tmp."""
-    with tempfile.TemporaryDirectory(dir="/var/tmp") as name:
-        disk = fixed_disk.describe(name, total_bytes=256 << 30, free_bytes=160 << 30)
-        monkeypatch.setenv(fixed_disk.VARIABLE, disk)
-        yield Path(name)
 
 
 def test_a_failed_start_leaves_no_bookie_running(tmp_path):

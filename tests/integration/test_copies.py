@@ -1,0 +1,31 @@
+"""Copies between real bookies continue, leave no parts behind, and read a hard disk with few seeks."""
+
+from benchmarks.measurements import rereplication
+from tests.support.cluster import Cluster
+from tests.support.parts import LINES, journaled_lines, leave_part
+
+
+def test_parts_beside_a_lost_bookie_are_continued_or_reclaimed_unless_they_are_the_last_replica(tmp_path):
+    with Cluster(tmp_path, 2, ["flushInterval=600000"]) as cluster:
+        source, lost = (bookie.name for bookie in cluster)
+        cluster.run("ledger", "write", "--id", "7", "-E", "2", stdin=LINES)
+        spare = cluster.add("spare")
+        cluster.start()
+        leave_part(cluster.uri, 7, source, "spare", 100)
+        cluster.stop(source, lost)
+        assert cluster.items("gc", "run", "spare", "--wait")[0]["deleted_ledgers"] == 0
+        cluster.start(source)
+        assert cluster.items("gc", "run", "spare", "--wait")[0]["deleted_ledgers"] == 1
+
+        leave_part(cluster.uri, 7, source, "spare", 300)
+        before = journaled_lines(spare.directory)
+        cluster.run("bookie", "recover", lost, "--yes")
+        assert journaled_lines(spare.directory) - before == 100 + 2
+        cluster.stop(source)
+        assert cluster.run("ledger", "read", "7", "--raw") == LINES
+
+
+def test_the_pieces_of_neighbouring_ledgers_share_their_seeks(on_disk):
+    options = rereplication.parser().parse_args(["--ledgers", "64", "--pieces", "8", "--restart"])
+    with Cluster(on_disk) as cluster:
+        assert rereplication.measure(cluster, options).disk.operations < 64 * 8 / 4
