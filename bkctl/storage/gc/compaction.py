@@ -69,7 +69,7 @@ from bkctl.storage.gc.log_usage import (
     trusted_ledgers_map,
 )
 from bkctl.storage.gc.output_log import OutputLog, Placed, drop_behind
-from bkctl.storage.gc.records import ENTRY_COST_BYTES, Records
+from bkctl.storage.gc.records import BATCH_BYTES, ENTRY_COST_BYTES, Records
 from bkctl.storage.gc.sort_buffer import sort_bytes
 from bkctl.storage.gc.source_check import SourceCheck, accounts_for, detect_digest, find_stray_entry
 from bkctl.storage.gc.source_locator import SourceLocator
@@ -152,6 +152,13 @@ class Compactor:
 
     def _step_bytes(self) -> int:
         return min(self._storage.io.step_bytes(), self._limits.step_bytes_max)
+
+    def _sort_bytes(self, ledgers: int) -> int:
+        """Return the size of the sort buffer. Large steps on a fast device save its two copies."""
+        io = self._storage.io
+        if io.has_spare_cpu() and self._step_bytes() > BATCH_BYTES:
+            return 0
+        return sort_bytes(io.model, ledgers, self._limits.sort_bytes_max)
 
     def in_steps(self, scan: Scan[_Result]) -> Steps[_Result]:
         """Run a scan in steps of the size that suits the device."""
@@ -263,10 +270,7 @@ class Compactor:
         if not io.model.is_measured:
             sync_and_learn(copy, io)  # the header alone shows the cost of an operation
         for source, ledgers in live_ledgers.items():
-            start, to_sort = (
-                copy.position,
-                partial(sort_bytes, io.model, ledgers, self._limits.sort_bytes_max),
-            )
+            start, to_sort = copy.position, partial(self._sort_bytes, ledgers)
             copier = Copier(copy, io, step_bytes=self._step_bytes, sort_bytes=to_sort, check=self._check)
             if (yield from copy_from(source, copier, done)):
                 sources.append(source)
