@@ -303,7 +303,11 @@ class DirectoryWorker:
             raise CompactionStoppedError
         # A shortage uses up the headroom, so that any amount of garbage will be worth its compaction.
         state = self.state
-        goal = state and planner.choose_goal(self._shared.policy, replace(state, garbage_bytes=None))
+        goal = (
+            None
+            if state is None
+            else planner.choose_goal(self._shared.policy, replace(state, garbage_bytes=None))
+        )
         ratio = 0.0 if goal is None else goal.ratio
         logs = [] if for_index else [*(each.usage for each in self._candidates()), *survey.open_logs]
         returning_bytes = shortage.returning_bytes(
