@@ -20,6 +20,7 @@ from dataclasses import dataclass, field, replace
 from typing import NamedTuple
 
 from bkctl.formats.disk_parts import Capacity
+from bkctl.placement.fitting import with_margin
 from bkctl.placement.hosts import NO_HOSTS, Hosts
 from bkctl.placement.quorums import windows
 from bkctl.types import BookieId, BookieIndex, LedgerId
@@ -186,7 +187,7 @@ def _has_capacity(source: Disk, target: Disk, replicas: LedgerReplicas) -> bool:
     there = target.used_bytes + size_bytes
     is_emptier = there * source.total_bytes <= left * target.total_bytes
     return is_emptier and (
-        capacity is None or replicas.disk_bytes <= capacity.copy_bytes_for(replicas.ledger_id)
+        capacity is None or with_margin(replicas.disk_bytes) <= capacity.copy_bytes_for(replicas.ledger_id)
     )
 
 

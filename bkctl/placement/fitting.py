@@ -5,7 +5,7 @@ optimistic for a cluster that enforces them.
 """
 
 import math
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass
 from functools import partial
 from typing import NamedTuple
@@ -13,6 +13,13 @@ from typing import NamedTuple
 from bkctl.formats.disk_parts import Capacity
 from bkctl.placement.hosts import NO_HOSTS, Hosts
 from bkctl.types import BookieId, LedgerId
+
+_MARGIN_DIVISOR = 32
+
+
+def with_margin(size_bytes: int) -> int:
+    """Return the space that copies need to start, so that a small error does not stop them near the end."""
+    return size_bytes + size_bytes // _MARGIN_DIVISOR
 
 
 class CopyNeed(NamedTuple):
@@ -61,7 +68,7 @@ class Fit:
             )
             if (target := max(permitted, key=room_of, default=None)) is None:
                 self.without_target += 1
-            elif size_bytes > room_of(target):
+            elif with_margin(size_bytes) > room_of(target):
                 self.waiting += 1
                 self.missing_bytes += size_bytes
                 self.largest_bytes = max(self.largest_bytes, size_bytes)
@@ -75,13 +82,3 @@ class Fit:
     def _room_of(self, ledger_id: LedgerId, bookie_id: BookieId) -> float:
         room = self.room[bookie_id]
         return math.inf if room is None else room.copy_bytes_for(ledger_id)
-
-
-def fit_copies(
-    needs: Iterable[CopyNeed], room: Mapping[BookieId, Capacity | None], hosts: Hosts = NO_HOSTS
-) -> Fit:
-    """Assign the copies with the fewest remaining replicas first, and among those the largest."""
-    fit = Fit(dict(room), hosts)
-    for need in sorted(needs, key=lambda need: (need.replicas_left, -max(need.sizes.values()))):
-        fit.add(need)
-    return fit

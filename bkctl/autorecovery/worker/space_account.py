@@ -12,6 +12,8 @@ Invariants:
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
+from bkctl.placement.fitting import with_margin
+
 _ALLOWANCE_DIVISOR = 512  # a process claims this fraction of the unclaimed space in advance
 
 
@@ -22,11 +24,14 @@ class Claim:
     Attributes:
         left_bytes: What the bookie has yet to acknowledge, including `sending_bytes`.
         short_since_s: Since when the rest has not fitted, or None.
+        continues: Whether the bookie has a part from an earlier attempt.
     """
 
     left_bytes: int = 0
     sending_bytes: int = 0
     short_since_s: float | None = None
+    has_begun: bool = False
+    continues: bool = False
 
     @property
     def unsent_bytes(self) -> int:
@@ -87,15 +92,19 @@ class SpaceAccount:
     def fits(
         self, claim: Claim, size_bytes: int, *, with_garbage: bool, beside_requests: bool = True
     ) -> bool:
-        """Return whether `claim` can grow by `size_bytes`."""
+        """Return whether `claim` can grow by `size_bytes`. A new one must leave a margin for all claims."""
         requested_bytes = self.requested_bytes if beside_requests else 0
-        is_alone = self.reading.foreign_bytes + requested_bytes + self._granted_bytes == claim.left_bytes
+        claimed_bytes = self.reading.foreign_bytes + requested_bytes + self._granted_bytes
+        is_alone, needed_bytes = claimed_bytes == claim.left_bytes, claimed_bytes + size_bytes
         garbage_bytes = self.reading.garbage_bytes if with_garbage and is_alone else 0
-        return size_bytes + requested_bytes <= self.unclaimed_bytes + garbage_bytes
+        free_bytes = self.reading.copy_bytes - self._unreported_bytes + garbage_bytes
+        return (
+            needed_bytes if claim.has_begun or claim.continues else with_margin(needed_bytes)
+        ) <= free_bytes
 
     def fits_alone(self, size_bytes: int) -> bool:
         """Return whether a copy would fit if all claims ended unused."""
-        return size_bytes <= self.reading.copy_bytes + self.reading.garbage_bytes
+        return with_margin(size_bytes) <= self.reading.copy_bytes + self.reading.garbage_bytes
 
     def draw(self, size_bytes: int) -> bool:
         """Take bytes from the confirmed allowance, and return whether it had them."""

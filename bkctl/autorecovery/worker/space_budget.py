@@ -28,6 +28,7 @@ from bkctl.client.bookkeeper import BookKeeper
 from bkctl.errors import BkctlError, MetadataStoreError, NotEnoughBookiesError
 from bkctl.formats.disk_parts import Capacity
 from bkctl.metadata.copies import SpaceClaims
+from bkctl.placement.fitting import with_margin
 from bkctl.runtime import running_time
 from bkctl.runtime.tasks import cancel, run_all
 from bkctl.runtime.text import format_bytes
@@ -83,8 +84,8 @@ class NoSpaceError(NotEnoughBookiesError):
         self.is_contended = best.is_contended
         remedy = "other copies have claimed the rest" if best.is_contended else SPACE_REMEDY
         super().__init__(
-            f"a copy needs {format_bytes(best.size_bytes)}, but its best target, {best.bookie_id}, has"
-            f" {format_bytes(best.available_bytes)} left for copies; {remedy}"
+            f"a copy needs {format_bytes(with_margin(best.size_bytes))}, but its best target,"
+            f" {best.bookie_id}, has {format_bytes(best.available_bytes)} left for copies; {remedy}"
         )
 
 
@@ -137,13 +138,13 @@ class _Target:
     def _pool(self, ledger_id: LedgerId) -> int:
         return self.capacity.pool_of(ledger_id) if self.capacity else 0
 
-    def no_space(self, ledger_id: LedgerId, size_bytes: int, own_bytes: int) -> NoSpaceError:
-        """Describe a copy of `size_bytes`, of which `own_bytes` are claimed already."""
+    def no_space(self, ledger_id: LedgerId, size_bytes: int, claim: Claim) -> NoSpaceError:
+        """Describe a copy of `size_bytes`, which include its `claim`."""
         account = self.account(ledger_id)
-        available_bytes = max(0, account.unclaimed_bytes - account.requested_bytes + own_bytes)
+        available_bytes = max(0, account.unclaimed_bytes - account.requested_bytes + claim.left_bytes)
         is_contended = account.fits_alone(size_bytes)
         shortage = Shortage(self.bookie_id, self._pool(ledger_id), size_bytes, available_bytes, is_contended)
-        return NoSpaceError([shortage], has_begun=own_bytes > 0)
+        return NoSpaceError([shortage], has_begun=claim.has_begun)
 
 
 class SpaceBudget:
@@ -166,14 +167,21 @@ class SpaceBudget:
 
     @asynccontextmanager
     async def claim(
-        self, ledger_id: LedgerId, bookie_id: BookieId, size_bytes: int, *, with_garbage: bool = True
+        self,
+        ledger_id: LedgerId,
+        bookie_id: BookieId,
+        size_bytes: int,
+        *,
+        with_garbage: bool = True,
+        continues: bool = False,
     ) -> AsyncIterator[SendGuard]:
         """Claim space for the block, and yield the guard for its entries. Raises NoSpaceError."""
         target = await self._current(bookie_id)
-        account, claim = target.account(ledger_id), Claim()
+        account, claim = target.account(ledger_id), Claim(continues=continues)
         account.claims.append(claim)
         try:
             await self._grow(ledger_id, target, account, claim, size_bytes, with_garbage=with_garbage)
+            claim.has_begun = True
             yield partial(self._sending, ledger_id, target, account, claim)
         finally:
             account.claims.remove(claim)
@@ -214,7 +222,7 @@ class SpaceBudget:
         fits = partial(account.fits, claim, size_bytes, with_garbage=with_garbage)
         while size_bytes and self._limits(target):
             if not fits():
-                raise target.no_space(ledger_id, claim.left_bytes + size_bytes, claim.left_bytes)
+                raise target.no_space(ledger_id, claim.left_bytes + size_bytes, claim)
             target.requested_s = _now_s()
             self._keep_reading(target)
             if account.draw(size_bytes):
@@ -252,7 +260,7 @@ class SpaceBudget:
                 await self._read(target)
             is_short = claim.short_since_s is not None and _now_s() > claim.short_since_s + SHORTAGE_S
             if is_misplaced or is_overdue or is_short:
-                raise target.no_space(ledger_id, claim.left_bytes, claim.left_bytes)
+                raise target.no_space(ledger_id, claim.left_bytes, claim)
             await asyncio.sleep(_POLL_S)
         claim.sending_bytes += size_bytes
         try:

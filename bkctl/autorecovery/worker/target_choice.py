@@ -188,7 +188,9 @@ class TargetChoice:
 
     async def _claim_and_copy(self, copy: PlannedCopy, target: BookieId, *, with_garbage: bool) -> EntrySet:
         ledger_id, size_bytes = copy.ledger_id, copy.remainders.get(target, copy.size_bytes)
-        async with self._budget.claim(ledger_id, target, size_bytes, with_garbage=with_garbage) as guard:
+        async with self._budget.claim(
+            ledger_id, target, size_bytes, with_garbage=with_garbage, continues=target in copy.remainders
+        ) as guard:
             if copy.is_recorded:
                 await self._records.add(ledger_id, target, copy.position, now_ms())
             return await copy.send(target, guard)

@@ -20,7 +20,6 @@ class SpaceCheck:
     leaving: frozenset[BookieId]
     fit: Fit
     begun: Collection[LedgerId]
-    available_bytes: int
     needed_bytes: int = 0
     waiting_ledgers: int = 0
 
@@ -35,7 +34,7 @@ class SpaceCheck:
         fit = Fit(dict(zip(bookies, capacities, strict=True)), await client.chooser.hosts())
         records = await CopyRecords(store.tree, store.root).all()
         begun = {ledger_id for ledger_id, holders in records.items() if not holders.isdisjoint(targets)}
-        return cls(leaving, fit, begun, sum(each.copy_bytes for each in fit.room.values() if each))
+        return cls(leaving, fit, begun)
 
     def add(self, ledger_id: LedgerId, metadata: LedgerMetadata) -> None:
         if ledger_id not in self.begun:
@@ -49,8 +48,7 @@ class SpaceCheck:
         if not self.waiting_ledgers:
             return None
         return (
-            f"the replicas need {format_bytes(self.needed_bytes)}, and the other bookies have"
-            f" {format_bytes(self.available_bytes)} left for copies; no bookie that may take them has space"
+            f"the replicas need {format_bytes(self.needed_bytes)}, and no bookie that may take them has space"
             f" for {count_of(self.waiting_ledgers, 'ledger')} ({format_bytes(self.fit.missing_bytes)});"
             f" {SPACE_REMEDY}"
         )

@@ -18,7 +18,7 @@ from bkctl.monitoring.sources.api import RunningCopies
 from bkctl.monitoring.sources.live import LiveSource
 from bkctl.monitoring.space_forecast import SAMPLE_MAX
 from bkctl.monitoring.under_replication import describe_space
-from bkctl.placement.fitting import fit_copies
+from bkctl.placement.fitting import Fit, with_margin
 from bkctl.replicas.space import copy_bytes, needs_of
 from bkctl.types import MetadataState
 from tests.support.embedded_bookie import metadata_store
@@ -38,6 +38,7 @@ SIZE = copy_bytes(closed(0, 1), 1000)
 
 
 def set_room(source, number, size):
+    size += with_margin(SIZE) - SIZE if size else 0  # for the last copy
     source.spaces[bookie_id(number)] = Space(TIB, TIB // 2, Capacity(TIB, TIB // 2, size, (size,)))
 
 
@@ -168,7 +169,9 @@ async def test_the_sample_agrees_with_placing_every_ledger(seed):
     needs = [need for number, each in enumerate(ledgers) for need in needs_of(number, each, [bookie_id(0)])]
     total = sum(sum(need.sizes.values()) for need in needs)
     source = cluster(0, total, *(draw.randrange(total // count) for _ in range(count - 2)), ledgers=ledgers)
-    exact = fit_copies(needs, {name: space.reported for name, space in source.spaces.items()})
+    exact = Fit({name: space.reported for name, space in source.spaces.items()})
+    for need in sorted(needs, key=lambda need: -max(need.sizes.values())):
+        exact.add(need)
     loss = (await snapshot_of(source)).space_forecast.loss
     assert loss.needed_bytes == pytest.approx(total, rel=0.01)
     assert loss.missing_bytes == pytest.approx(exact.missing_bytes, abs=total / 10)

@@ -35,7 +35,7 @@ from tests.unit.autorecovery.helpers import (
 from tests.unit.client.fake_cluster import FakeBookie, FakeCluster, FakePool
 
 pytestmark = pytest.mark.instant
-SIZE = 41_000  # covers one replica of `write`
+SIZE = 42_000  # covers one replica of `write`
 
 
 @pytest.fixture
@@ -148,7 +148,7 @@ async def test_a_segment_of_an_open_ledger_is_measured_before_it_is_copied(clust
     async with cluster.client() as client:
         metadata = await read_metadata(client, ledger_id)
         (fragment,) = closed_fragments_on(metadata, frozenset([B1]))
-        with pytest.raises(NoSpaceError, match=r"needs 1\.0 MiB"):
+        with pytest.raises(NoSpaceError, match=r"needs 1\.1 MiB"):
             await new_fragment_replicator(cluster, client).fill(ledger_id, metadata, fragment)
     assert not spare.ledgers
 

@@ -12,6 +12,7 @@ from bkctl.autorecovery.worker.space_budget import NoSpaceError, SpaceBudget
 from bkctl.formats.disk_parts import Capacity
 from bkctl.metadata.copies import SpaceClaims
 from bkctl.metadata.generations import timeline_path
+from bkctl.placement.fitting import with_margin
 from tests.unit.autorecovery.helpers import B1
 from tests.unit.client.fake_cluster import FakeChannel, FakeCluster
 
@@ -82,7 +83,7 @@ async def test_competing_processes_complete_what_fits_and_begin_nothing_else(tar
             )
         )
     for i, size in enumerate(sizes):
-        assert written[i] == size or (written[i] == 0 and size > target.left[i % 2])
+        assert written[i] == size or (written[i] == 0 and with_margin(size) > target.left[i % 2])
 
 
 async def test_a_claim_ends_with_the_session_of_its_process(target):
@@ -114,6 +115,14 @@ async def test_only_the_copies_that_no_longer_fit_stop_after_clients_have_taken_
         assert sorted(await copies) == [40, 400]
 
 
+async def test_a_few_adds_of_clients_stop_no_copy(target):
+    async with target.process() as (budget, _):
+        copies = asyncio.gather(*(target.copy(budget, 500, batch_s=1) for _ in range(2)))
+        await asyncio.sleep(2)
+        target.left[0] -= 10
+        assert sorted(await copies) == [0, 500]
+
+
 async def test_a_copy_that_is_larger_than_its_estimate_stops_at_the_limit(target):
     async with target.process() as (budget, _):
         assert await target.copy(budget, 3000, claimed=10) == 900
@@ -121,12 +130,12 @@ async def test_a_copy_that_is_larger_than_its_estimate_stops_at_the_limit(target
 
 @pytest.mark.parametrize(("is_collected", "expected"), [(True, [1500, 1500]), (False, [0, 900])])
 async def test_one_copy_at_a_time_relies_on_garbage(target, is_collected, expected):
-    target.garbage = 2000
+    target.garbage = 2100
     async with target.process() as (budget, _):
         copies = asyncio.gather(target.copy(budget, 1500), target.copy(budget, 1500))
         await asyncio.sleep(10)
         if is_collected:
-            target.left[0], target.garbage = target.left[0] + 2000, 0
+            target.left[0], target.garbage = target.left[0] + 2100, 0
         assert sorted(await copies) == expected
 
 
@@ -154,4 +163,4 @@ async def test_a_bookie_that_never_reports_delays_only_the_first_copy(target):
 async def test_a_corrupt_claim_counts_as_none(target, data):
     async with target.process() as (budget, store):
         await store.tree.create(f"{timeline_path(store.root)}/claims/0", data, parents=True)
-        assert [await target.copy(budget, size) for size in (2000, 1000)] == [0, 1000]
+        assert [await target.copy(budget, size) for size in (2000, 900)] == [0, 900]
