@@ -90,7 +90,8 @@ async def request_reload(pid: int, *, dry_run: bool = False) -> ConfigReload:
     """
     missing = NotFoundError(
         f"process {pid} accepts no reload: it is not a ready bookie or autorecovery process on Linux;"
-        " Apache BookKeeper and bkctl up to 0.6.0 need a restart instead"
+        " if it is in a container, run this command there; Apache BookKeeper and bkctl up to 0.6.0 need a"
+        " restart instead"
     )
     try:
         reader, writer = await asyncio.open_unix_connection(_address(pid))

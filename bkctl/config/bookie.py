@@ -46,7 +46,7 @@ class SettingsSource:
         file: The absolute path of the configuration file.
         directory: The working directory, if origins are relative to it.
         overrides, origins: As for `load_bookie_settings`.
-        overridden: The file's text for each key that the command line or the environment overrides.
+        overridden: The file's text for each key that an option, the environment or an earlier line overrides.
         values: The parsed values by field name, without the defaults.
     """
 
@@ -437,6 +437,14 @@ def settings_as_text(settings: BookieSettings) -> dict[str, str]:
     return {key: config_fields.value_as_text(settings, each) for key, each in SETTINGS.items()}
 
 
+def file_of(settings: BookieSettings, key: str) -> str | None:
+    """Return the file in which to change a key, or None if no file determines it."""
+    if key not in settings.origins:
+        return None if settings.source.file is None else str(settings.source.file)
+    file, _, line = settings.origins[key].rpartition(":")
+    return os.path.join(settings.source.directory, file) if line.isdigit() else None
+
+
 def directories_by_key(settings: BookieSettings) -> dict[str, tuple[str, ...]]:
     return {
         "journalDirectories": settings.journal_directories,
@@ -469,6 +477,7 @@ def load_bookie_settings(
     found = ConfigValues() if conf_file is None else config_file.read(conf_file)
     kept = migration.preserve_legacy_values(found)
     in_file = found.assignments.copy()
+    repeated = {key: line[0] for key in in_file if (line := found.ignored_line(key)) and line[0]}
     system_properties.apply(found)
     for key in overrides:
         found.kept.pop(ALIASES.get(key, key), None)
@@ -482,7 +491,7 @@ def load_bookie_settings(
         "" if conf_file is None or conf_file.is_absolute() else os.getcwd(),
         dict(overrides),
         said,
-        {key: its[0][0] for key, its in in_file.items() if found.assignments.get(key) is not its},
+        repeated | {key: its[0][0] for key, its in in_file.items() if found.assignments.get(key) is not its},
     )
     settings = _settings(found, source)
     return replace(settings, warnings=(*settings.warnings, *kept)) if found.kept else settings

@@ -32,6 +32,13 @@ class ConfigValues:
         """Return the include depth of an assignment's file."""
         return self.depths[origin.rpartition(":")[0]]
 
+    def ignored_line(self, key: str) -> tuple[str, str] | None:
+        """Return the first assignment that loses to an earlier one, unless an including file overrides it."""
+        lines = self.assignments[key]
+        first, where = next((line for line in lines if line[0]), lines[0])
+        ignored = (line for line in lines if line[0] != first and self.depth(line[1]) <= self.depth(where))
+        return next(ignored, None)
+
     def place(self, key: str) -> str:
         """Return the origin (file and line) of the last assignment to `key` or its alias."""
         aliases = [old for old, new in ALIASES.items() if new == key]

@@ -3,11 +3,21 @@
 from dataclasses import dataclass, replace
 
 from bkctl.config.bookie import SETTINGS, BookieSettings
-from bkctl.config.fields import is_auto, value_as_text
+from bkctl.config.fields import is_auto, nominal, value_as_text
 from bkctl.errors import BadInputError
+from bkctl.formats.grace_periods import GRACE_PERIOD_S
 
 APPLIED, NEEDS_RESTART, OVERRIDDEN = "applied", "needs restart", "overridden"
 RELOADABLE = tuple(key for key, each in SETTINGS.items() if each.metadata["reloadable"])
+
+# A bookie that has data does not start with other values than its cookie has, or starts as another bookie.
+IDENTITY_KEYS = frozenset(
+    (
+        "metadataServiceUri", "bookieId", "bookiePort", "advertisedAddress", "listeningInterface",
+        "useHostNameAsBookieID", "useShortHostName", "journalDirectories", "ledgerDirectories",
+        "indexDirectories",
+    )
+)  # fmt: skip
 
 
 @dataclass(frozen=True, slots=True)
@@ -18,7 +28,8 @@ class SettingChange:
         key: Its key in the file.
         before: Its value before the reload. A secret is hidden.
         value: Its value in the file, or the default.
-        state: "applied", "needs restart", or "overridden" by the command line or the environment.
+        state: "applied", "needs restart", or "overridden" by the command line, the environment or an
+            earlier line.
         origin: Where the new value or the override is set.
     """
 
@@ -42,7 +53,7 @@ class ConfigReload:
     Attributes:
         file: The configuration file, on the bookie's machine.
         changes: The settings that differed.
-        warnings: New mistakes in the file, and the directories that its thresholds make full.
+        warnings: New mistakes in the file, risky changes, and the directories that its thresholds make full.
     """
 
     file: str
@@ -53,16 +64,39 @@ class ConfigReload:
 def merge_settings(running: BookieSettings, loaded: BookieSettings) -> BookieSettings:
     """Return `running` with the reloadable settings of `loaded`.
 
-    Raises BadInputError if no bookie would start with `loaded`.
+    Raises BadInputError if no bookie would start with `loaded`, or if its file seems to be truncated.
     """
     if loaded.startup_errors:
         raise BadInputError("; ".join(loaded.startup_errors))
-    if running.metadata_uri and not loaded.metadata_uri:
-        raise BadInputError(f"{loaded.source.file} no longer sets metadataServiceUri; is it complete?")
+    defaults = BookieSettings()
+    lost = _differing_identity(running, defaults) - _differing_identity(loaded, defaults)
+    # A default that the file spells out is intended, but a bookie always needs a metadata store.
+    if lost := lost - (loaded.origins.keys() - {"metadataServiceUri"}):
+        raise BadInputError(
+            f"{loaded.source.file} no longer sets {', '.join(sorted(lost))}; is it complete?"
+            " If so, restart instead"
+        )
     origins = {key: where for key, where in running.origins.items() if key not in RELOADABLE}
     origins |= {key: where for key, where in loaded.origins.items() if key in RELOADABLE}
     names = [SETTINGS[key].name for key in RELOADABLE]
     return replace(running, origins=origins, **{name: getattr(loaded, name) for name in names})
+
+
+def find_risks(running: BookieSettings, loaded: BookieSettings) -> list[str]:
+    """Return warnings about changes with effects that their keys do not suggest."""
+    risks = [
+        f"{key} is part of a bookie's identity, so one that has data may not start with this file"
+        for key in sorted(_differing_identity(running, loaded))
+    ]
+    wait_s = nominal(loaded.gc_wait_ms) / 1000
+    if wait_s < min(GRACE_PERIOD_S, nominal(running.gc_wait_ms) / 1000):
+        risks.append(f"gcWaitTime shortens the time for undo to {wait_s:g} s, also for earlier deletions")
+    return risks
+
+
+def _differing_identity(one: BookieSettings, other: BookieSettings) -> set[str]:
+    names = {key: SETTINGS[key].name for key in IDENTITY_KEYS}
+    return {key for key, name in names.items() if getattr(one, name) != getattr(other, name)}
 
 
 def find_changes(running: BookieSettings, loaded: BookieSettings) -> list[SettingChange]:

@@ -42,17 +42,15 @@ def check_file(conf: Path, default_uri: str = "") -> list[Check]:
 def _repeated_keys(values: config_file.ConfigValues) -> Iterator[Check]:
     """Report lines that change nothing, except those that an including file overrides."""
     for key, lines in values.assignments.items():
-        if key in _CUMULATIVE:
+        if key in _CUMULATIVE or (ignored := values.ignored_line(key)) is None:
             continue
         first, where = next((line for line in lines if line[0]), lines[0])
-        for value, other in lines:
-            if value != first and values.depth(other) <= values.depth(where):
-                shown = HIDDEN if key in SECRETS else first
-                detail = f"{other} changes nothing: the first value counts, {shown} in {where}"
-                is_late = value and values.depth(other) < values.depth(where)
-                fix = f"remove {other}{', or move it above the include' if is_late else ''}"
-                yield Check(CheckArea.CONF, "twice", CheckState.WARNING, key, detail, fix)
-                break
+        value, other = ignored
+        shown = HIDDEN if key in SECRETS else first
+        detail = f"{other} changes nothing: the first value counts, {shown} in {where}"
+        is_late = value and values.depth(other) < values.depth(where)
+        fix = f"remove {other}{', or move it above the include' if is_late else ''}"
+        yield Check(CheckArea.CONF, "twice", CheckState.WARNING, key, detail, fix)
 
 
 def _shared_ports(conf: Path, values: config_file.ConfigValues) -> Iterator[Check]:

@@ -12,7 +12,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from bkctl.config.bookie import BookieSettings, SettingsSource, load_bookie_settings
-from bkctl.config.reload import APPLIED, ConfigReload, find_changes, merge_settings
+from bkctl.config.reload import APPLIED, ConfigReload, find_changes, find_risks, merge_settings
 from bkctl.errors import BadInputError, RefusedError
 from bkctl.formats.events import Severity
 from bkctl.metadata.event_history import EventQueue
@@ -69,6 +69,7 @@ class Reloader:
                 warnings = [warning for check in self.checks for warning in check(merged)]
             except (BadInputError, RefusedError) as error:
                 raise type(error)(f"no setting was changed: {str(error)[:_CHARS_MAX]}") from error
+            warnings += find_risks(self.settings, loaded)
             known = {_PLACE.sub("", each) for each in self.settings.warnings}
             warnings += [each[:_CHARS_MAX] for each in loaded.warnings if _PLACE.sub("", each) not in known]
             result = ConfigReload(

@@ -8,10 +8,12 @@ import os
 import shlex
 import shutil
 from collections.abc import Iterator, Mapping
+from contextlib import suppress
 from itertools import count
 from pathlib import Path
 
-from bkctl.config.bookie import BookieSettings
+from bkctl.config.bookie import BookieSettings, file_of, load_bookie_settings
+from bkctl.errors import BadInputError
 from bkctl.formats.cookie import Cookie
 from bkctl.offline.directories import CURRENT
 from bkctl.offline.repair.expansion import index_directories, ledger_directories
@@ -30,7 +32,10 @@ def describe_new_disk(cookie: Cookie, settings: BookieSettings, conf: Path | Non
         yield "In these commands, FILE stands for a file with the bookie's settings."
         conf = Path("FILE")
     yield "First restore the configuration, because the bookie cannot start with the new directories:"
-    yield _command(_config_set(conf, restored))
+    by_file: dict[Path, dict[str, str]] = {}
+    for key, value in restored.items():
+        by_file.setdefault(_included_file(settings, key) or conf, {})[key] = value
+    yield _command(*(_config_set(file, values) for file, values in by_file.items()))
     yield from _move(min(old, key=_free_bytes), max(added, key=_free_bytes))
     yield from _second_bookie(settings, len(old), conf)
 
@@ -50,19 +55,19 @@ def _move(old: str, new: str) -> Iterator[str]:
         yield f"Replace the old mount in /etc/fstab with '{new} {old} none bind', and start the bookie."
     else:
         yield _command(*copy, ["mv", "-T", old, f"{old}.old"], ["ln", "-s", new, old])
-        yield f"Start the bookie, and delete {old}.old once it runs well."
+        unused = f"{old}.old/{CURRENT} and then the link {old}.old" if os.path.islink(old) else f"{old}.old"
+        yield f"Start the bookie, and delete {unused} once it runs well."
 
 
 def _second_bookie(settings: BookieSettings, old_count: int, conf: Path) -> Iterator[str]:
-    files = ((step, conf.with_name(f"bookie-{settings.port + step}.conf")) for step in count(1))
+    ports, taken = _ports(settings), set(_ports(settings).values())
+    for other in filter(Path.is_file, conf.parent.glob("bookie-*.conf")):
+        with suppress(BadInputError):  # no bookie starts with that file
+            taken.update(_ports(load_bookie_settings(other, {})).values())
+    steps = (step for step in count(1) if taken.isdisjoint(port + step for port in ports.values()))
+    files = ((step, conf.with_name(f"bookie-{settings.port + step}.conf")) for step in steps)
     step, second = next((step, file) for step, file in files if not file.exists())
-    ports = {
-        "bookiePort": settings.port,
-        "bkctl.adminPort": settings.admin_port,
-        "httpServerPort": settings.http_port,
-        "prometheusStatsHttpPort": settings.prometheus_port,
-    }
-    own = {key: str(port + step) for key, port in ports.items() if port}
+    own = {key: str(port + step) for key, port in ports.items()}
     if settings.bookie_id:
         own["bookieId"] = f"{settings.bookie_id}-{step + 1}"
     added = settings.ledger_directories[old_count:]
@@ -70,10 +75,31 @@ def _second_bookie(settings: BookieSettings, old_count: int, conf: Path) -> Iter
     if settings.index_directories:
         own["indexDirectories"] = ",".join(settings.index_directories[old_count:])
     yield "To use both disks instead, start the bookie, and run a second one on the new disk:"
-    yield _command(["cp", "-p", str(conf), str(second)], _config_set(second, own))
+    if included := sorted({str(file) for key in own if (file := _included_file(settings, key))}):
+        yield f"Copy {conf} to {second}, and replace the include of {', '.join(included)} with its lines."
+        yield "Then run:"
+        yield _command(_config_set(second, own))
+    else:
+        yield _command(["cp", "-p", str(conf), str(second)], _config_set(second, own))
     yield _command(["bkctl", "bookie", "start", "-c", str(second)])
     yield "While both are running, move closed ledgers to it:"
     yield _command(["bkctl", "cluster", "rebalance", "-c", str(conf)])
+
+
+def _ports(settings: BookieSettings) -> dict[str, int]:
+    ports = {
+        "bookiePort": settings.port,
+        "bkctl.adminPort": settings.admin_port,
+        "httpServerPort": settings.http_port,
+        "prometheusStatsHttpPort": settings.prometheus_port,
+    }
+    return {key: port for key, port in ports.items() if port}
+
+
+def _included_file(settings: BookieSettings, key: str) -> Path | None:
+    """Return the file that sets a key, unless that is the bookie's main file."""
+    file = file_of(settings, key)
+    return None if file is None or Path(file) == settings.source.file else Path(file)
 
 
 def _free_bytes(directory: str) -> int:

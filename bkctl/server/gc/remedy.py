@@ -4,14 +4,13 @@ It makes the whole pace automatic, because a full bookie receives no adds, so no
 other fixed values would be the next obstacle.
 """
 
-import os
 import shlex
 from collections import defaultdict
 from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any
 
-from bkctl.config.bookie import SETTINGS, BookieSettings, check_relations
+from bkctl.config.bookie import SETTINGS, BookieSettings, check_relations, file_of
 from bkctl.config.fields import AUTO, accepts_auto, as_text, nominal
 from bkctl.errors import BadInputError
 from bkctl.server.gc.policy import fixed_keys
@@ -19,7 +18,7 @@ from bkctl.server.gc.policy import fixed_keys
 
 def describe_remedy(settings: BookieSettings, bookie_id: str, sufficient: Mapping[str, str]) -> str:
     """Return the commands that remove an obstacle, for which these fixed values would be `sufficient`."""
-    if overridden := [key for key in sufficient if _file_of(settings, key) is None]:
+    if overridden := [key for key in sufficient if file_of(settings, key) is None]:
         return (
             f"no file determines {', '.join(overridden)}, so change the bookie's command line or environment,"
             f" and restart it: {_assignments(sufficient)}"
@@ -27,7 +26,7 @@ def describe_remedy(settings: BookieSettings, bookie_id: str, sufficient: Mappin
     values = _automatic_values(settings, sufficient) or sufficient
     by_file: defaultdict[str, dict[str, str]] = defaultdict(dict)
     for key, value in values.items():
-        by_file[str(_file_of(settings, key))][key] = value
+        by_file[str(file_of(settings, key))][key] = value
     commands = [
         *(
             f"bkctl bookie config set {_assignments(its)} -c {shlex.quote(file)}"
@@ -44,7 +43,7 @@ def _automatic_values(settings: BookieSettings, sufficient: Mapping[str, str]) -
     fixed = fixed_keys(settings)
     if nominal(settings.gc_over_replicated_wait_ms) <= 0:  # this keeps replicas, and sets no pace
         fixed.remove("gcOverreplicatedLedgerWaitTime")
-    if any(_file_of(settings, key) is None for key in fixed):
+    if any(file_of(settings, key) is None for key in fixed):
         return {}
     fields = {key: SETTINGS[key] for key in (*sufficient, *fixed) if key in settings.origins}
     defaults: dict[str, Any] = {each.name: each.default for each in fields.values()}
@@ -53,14 +52,6 @@ def _automatic_values(settings: BookieSettings, sufficient: Mapping[str, str]) -
     except BadInputError:
         return {}
     return {key: AUTO if accepts_auto(each) else as_text(each.default) for key, each in fields.items()}
-
-
-def _file_of(settings: BookieSettings, key: str) -> str | None:
-    """Return the file in which to change a key, or None if a reload would ignore that."""
-    if key not in settings.origins:
-        return None if settings.source.file is None else str(settings.source.file)
-    file, _, line = settings.origins[key].rpartition(":")
-    return os.path.join(settings.source.directory, file) if line.isdigit() else None
 
 
 def _assignments(values: Mapping[str, str]) -> str:

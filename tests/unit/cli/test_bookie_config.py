@@ -1,6 +1,7 @@
 """`bkctl bookie config`: what is not changed stays, and no bookie is left with a file that it cannot read."""
 
 import json
+import os
 from pathlib import Path
 from typing import Any
 
@@ -206,3 +207,18 @@ def test_an_earlier_release_is_described_correctly_and_needs_a_restart(bkctl, ur
         )
     finally:
         bookie.end()
+
+
+def test_set_changes_only_a_line_that_overrides_the_included_one(bkctl: Bkctl, conf: Path) -> None:
+    conf.with_name("shared").write_text("gcWaitTime=700000\nledgerDirectories=/c\nflushInterval=5000\n")
+    conf.write_text(f"{FILE}\ninclude=shared\nflushInterval=6000\n")
+    for value in ("800000", "auto"):
+        assert run(bkctl, 0, "set", f"gcWaitTime={value}", "-c", str(conf))[0]["value"] == value
+    for pair in ("ledgerDirectories=/d", "flushInterval=7000"):
+        assert "name that file" in bkctl("bookie", "config", "set", pair, "-c", str(conf)).err
+
+
+def test_a_reload_by_process_id_does_not_ignore_a_named_context(bkctl: Bkctl, tmp_path: Path) -> None:
+    bkctl("context", "add", "prod", f"sqlite://{tmp_path}/metadata.db", "--read-only")
+    result = bkctl("bookie", "config", "reload", "--pid", str(os.getpid()), "--context", "prod")
+    assert (result.code, "--pid selects the process" in result.err) == (2, True)

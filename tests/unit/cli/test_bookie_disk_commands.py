@@ -225,6 +225,19 @@ def test_a_bookie_with_ledgers_is_not_expanded(bkctl: Bkctl, uri: str, tmp_path:
     ran(uri, configured(tmp_path, uri, 1), read_two)
 
 
+def test_the_steps_for_a_new_disk_follow_includes_and_avoid_used_ports(
+    bkctl: Bkctl, uri: str, tmp_path: Path
+) -> None:
+    ran(uri, configured(tmp_path, uri, 1), add_two)
+    included, conf = configured(tmp_path, uri, 2), tmp_path / "main.conf"
+    conf.write_text(f"bkctl.adminPort=3182\ninclude={included}\n")
+    (tmp_path / "bookie-5000.conf").write_text("bookiePort=5000\nhttpServerPort=8082\n")
+    printed = expanded(bkctl, conf, "--yes").err
+    assert f"config set --yes -c {included} ledgerDirectories={tmp_path}/ledgers-0\n" in printed
+    assert f"replace the include of {included}" in printed
+    assert "bookiePort=3184 bkctl.adminPort=3185 httpServerPort=8083" in printed
+
+
 def test_a_ledger_that_only_the_journal_has_counts_too(bkctl: Bkctl, uri: str, tmp_path: Path) -> None:
     ran(uri, configured(tmp_path, uri, 1), add_two)
     current = tmp_path / "ledgers-0/current"

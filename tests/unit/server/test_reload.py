@@ -220,4 +220,37 @@ async def test_overrides_restarts_and_mistakes_are_reported_each_time(tmp_path: 
             "compactionRate": ("5", "1", "overridden"),
             "bkctl.readShareMin": ("0.5", "1", "overridden"),
         }
-        assert result.warnings == [f"{conf}:4: unknown key gcWaitTim is ignored; did you mean gcWaitTime?"]
+        assert result.warnings == [
+            "bookiePort is part of a bookie's identity, so one that has data may not start with this file",
+            f"{conf}:4: unknown key gcWaitTim is ignored; did you mean gcWaitTime?",
+        ]
+
+
+async def test_a_truncated_file_is_rejected_although_an_option_names_the_store(tmp_path: Path) -> None:
+    conf, lines = tmp_path / "conf", ["bookieId=b1\n", "journalDirectory=/j\n", "ledgerDirectories=/l\n"]
+    conf.write_text("".join([*lines, "diskUsageThreshold=0.98"]))
+    reloader = Reloader(load_bookie_settings(conf, {"metadataServiceUri": "memory://"}))
+    for count in range(len(lines)):
+        conf.write_text("".join(lines[:count]))
+        with pytest.raises(BadInputError, match="ledgerDirectories; is it complete"):
+            await reloader.reload()
+    assert reloader.settings.disk_usage_max == 0.98
+
+
+async def test_an_appended_line_without_effect_is_reported(tmp_path: Path) -> None:
+    conf, text = tmp_path / "conf", "compactionRate=5\ninclude=shared\n"
+    conf.write_text(text)
+    write(tmp_path / "shared", {"compactionRate": "7"})
+    reloader = Reloader(load_bookie_settings(conf, {}))
+    assert (await reloader.reload()).changes == []
+    conf.write_text(f"{text}compactionRate=9\n")
+    (change,) = (await reloader.reload()).changes
+    assert str(change) == f"compactionRate: stays 5 ({conf}:1), which overrides the file's 9"
+
+
+async def test_a_shorter_time_for_undo_causes_a_warning(tmp_path: Path) -> None:
+    write(conf := tmp_path / "conf", {"gcWaitTime": "900000"})
+    reloader = Reloader(load_bookie_settings(conf, {}))
+    for value, warns in (("auto", False), ("30000", True), ("60000", False)):
+        write(conf, {"gcWaitTime": value})
+        assert any("time for undo" in each for each in (await reloader.reload()).warnings) == warns

@@ -25,7 +25,7 @@ from bkctl.config import file as config_file
 from bkctl.config import upstream_keys
 from bkctl.config.bookie import SECRETS, SETTINGS, BookieSettings, load_bookie_settings, settings_as_text
 from bkctl.config.fields import AUTO, accepts_auto
-from bkctl.config.reload import RELOADABLE
+from bkctl.config.reload import IDENTITY_KEYS, RELOADABLE
 from bkctl.doctor.check import CheckState
 from bkctl.errors import BadInputError, BkctlError, NotFoundError
 from bkctl.formats import properties
@@ -56,15 +56,6 @@ _COLUMNS = [
 ]
 _DIFF_COLUMNS = [Column("key"), Column("value"), Column("other"), Column("origin")]
 _LINT_COLUMNS = [Column("state"), Column("check"), Column("subject"), Column("detail"), Column("fix")]
-
-# A bookie that has data does not start with other values than its cookie has, or starts as another bookie.
-_IDENTITY = frozenset(
-    (
-        "metadataServiceUri", "bookieId", "bookiePort", "advertisedAddress", "listeningInterface",
-        "useHostNameAsBookieID", "useShortHostName", "journalDirectories", "ledgerDirectories",
-        "indexDirectories",
-    )
-)  # fmt: skip
 
 Stated = dict[str, tuple[str, str]]
 """{key: (value, where it was set)}"""
@@ -213,9 +204,11 @@ def set_(
         places = [
             where for _, where in said.assignments.get(key, ()) if where.rpartition(":")[0] != str(conf)
         ]
-        if places:
+        # The file's own line may override an included one, but the values of a list add up.
+        is_single = key in SETTINGS and not isinstance(SETTINGS[key].default, tuple)
+        if places and not (is_single and value and said.assignments[key][0][1] not in places):
             raise BadInputError(f"{key} is set in {places[0]}, which {conf} includes; name that file with -c")
-        if value.lower() == AUTO and key in SETTINGS and accepts_auto(SETTINGS[key]):
+        if value.lower() == AUTO and key in SETTINGS and accepts_auto(SETTINGS[key]) and not places:
             text = properties.without_key(text, key)
         else:
             text = properties.with_value(text, key, value)
@@ -252,7 +245,7 @@ app.commands_of("bkctl.cli.commands.bookie.reload", "reload")
 def _dangers(wanted: dict[str, str], before: Stated) -> Iterator[str]:
     for key, value in wanted.items():
         old, where = before.get(key, ("", _DEFAULT))
-        if key in _IDENTITY and where != _DEFAULT and old != value:
+        if key in IDENTITY_KEYS and where != _DEFAULT and old != value:
             yield f"{key}, which is part of a bookie's identity: one that has data may not start with {value}"
 
 

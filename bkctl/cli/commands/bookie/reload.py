@@ -10,7 +10,7 @@ from bkctl.cli.context import metadata_uri_to_change
 from bkctl.cli.description import emit_sentences
 from bkctl.cli.dry_run import predict_failures
 from bkctl.cli.event_loop import run
-from bkctl.cli.options import is_dry_run
+from bkctl.cli.options import global_options, is_dry_run
 from bkctl.cli.render import Column, Row
 from bkctl.cli.shared.admin_calls import AllBookies, BookieResponses, Bookies, for_each_bookie
 from bkctl.cli.shared.bookie_options import ConfFile
@@ -60,8 +60,8 @@ def reload(
         found = for_each_bookie(
             metadata_uri_to_change(stored=False), bookies, conf, call, everyone=all_bookies
         )
-    elif bookies or conf or all_bookies:
-        raise BadInputError("--pid selects the process; omit BOOKIE, -c and --all")
+    elif bookies or conf or all_bookies or global_options().context:
+        raise BadInputError("--pid selects the process; omit BOOKIE, -c, --all and --context")
     else:
         found = _reload_process(pid)
     loaded = [row for row in found.rows if "error" not in row]
