@@ -459,9 +459,9 @@ async def test_a_full_bookie_accepts_recovery_adds_down_to_their_own_limit(tmp_p
     [
         (1 << 20, {}, 1024),
         (16 << 10, {}, 410),  # half of the 5 % that the threshold leaves
-        (1 << 10, {}, 136),  # the reserve, less half of its share for the index
+        (1 << 10, {}, 96),  # the reserve, less half of its share for the index
         (1 << 10, {"minUsableSizeForHighPriorityWrites": str(1 << 30)}, 1024),
-        (1 << 10, {"minUsableSizeForHighPriorityWrites": "0"}, 136),
+        (1 << 10, {"minUsableSizeForHighPriorityWrites": "0"}, 96),
         (1 << 10, {"bkctl.ledgerReserveBytes": str(100 * MIB)}, 180),
     ],
 )

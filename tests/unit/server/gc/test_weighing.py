@@ -1,6 +1,8 @@
 """A whole bookie sees superseded records, copies nothing for negligible garbage, and merges small logs."""
 
 import asyncio
+import math
+from unittest.mock import patch
 
 import pytest
 
@@ -71,3 +73,21 @@ async def test_new_entries_are_live_before_the_next_measurement(tmp_path):
         await w.server.collector.run_now()
         await write(w, 5, 1)
         assert disk_use(w).live_bytes // ENTRY_BYTES == 5
+
+
+async def test_adds_stay_limited_while_the_first_deletion_is_being_flushed(tmp_path):
+    async with bookie_on_small_disks(tmp_path) as w:
+        collector, checkpoint, rates = w.server.collector, w.server.checkpointer.checkpoint, []
+
+        async def observed_checkpoint(*arguments):
+            if collector.status().counters.deleted_ledgers:
+                rates.append(collector.add_rate_max())
+            await checkpoint(*arguments)
+
+        await write(w, 20, 1)
+        await delete(w, 1)
+        await collector.collect()
+        with patch.object(w.server.checkpointer, "checkpoint", observed_checkpoint):
+            w.volumes[0].fill_to(0.93)
+            await asyncio.sleep(1)
+        assert rates[0] < math.inf
