@@ -132,6 +132,9 @@ sim-operator: $(READY) native ## simulate random sequences of deletion, undo, re
 sim-disks: $(READY) native ## simulate bit rot, bad sectors, torn pages, and failing, swapped or rolled-back volumes: SEEDS=first:end
 	$(BIN)/python -m tests.sim.disks --seeds $(or $(SEEDS),0:50000)
 
+sim-space: $(READY) native ## simulate repairs, decommissions and rebalances on unequal, finite disks: SEEDS=first:end
+	$(BIN)/python -m tests.sim.space --seeds $(or $(SEEDS),0:1000)
+
 sim-all: $(READY) native ## run all simulators with fresh seeds, and print how to replay each failure: MINUTES=10 JOBS=2
 	$(BIN)/python -m tests.sim.campaign --minutes $(or $(MINUTES),10) --jobs $(or $(JOBS),2)
 
@@ -139,6 +142,7 @@ sim-mutants: $(READY) native ## reintroduce known defects, and check that the si
 	$(BIN)/python -m tests.sim --mutants
 	$(BIN)/python -m tests.sim.operator --mutants
 	$(BIN)/python -m tests.sim.disks --mutants
+	$(BIN)/python -m tests.sim.space --mutants
 	$(PYTEST) $(WORKERS) --tier mutants tests/sim
 
 crash-points: $(READY) native ## cut a bookie's power at every disk operation, and count these points

@@ -15,6 +15,7 @@ from tests.sim.disks import command as disks
 from tests.sim.disks.plans import ROUNDS
 from tests.sim.operator import command as operator
 from tests.sim.runner import Batch, prepare_worker, print_failures
+from tests.sim.space import command as space
 from tests.sim.streams import command as streams
 
 
@@ -32,7 +33,7 @@ class Target:
 def all_targets() -> list[Target]:
     return [
         *(Target(f"tests.sim --mode {mode}", partial(protocol.run_batch, mode=mode)) for mode in MODES),
-        *(Target(each.SIMULATOR.module, each.run_batch) for each in (streams, operator, disks)),
+        *(Target(each.SIMULATOR.module, each.run_batch) for each in (streams, operator, disks, space)),
     ]
 
 

@@ -9,6 +9,8 @@ from types import ModuleType
 from typing import Any
 from unittest.mock import patch
 
+from tests.sim.simulation import ViolationError
+
 
 @dataclass(frozen=True, slots=True)
 class Mutant:
@@ -24,6 +26,18 @@ class Mutant:
     profile: str | None
     seeds_max: int
     mode: str = "a"
+
+
+def seeds_until_violation(mutant: Mutant, run_seed: Callable[[int], object]) -> int | None:
+    """Run independent seeds with the defect. Return how many it takes to break an invariant, or None."""
+    for seed in range(mutant.seeds_max):
+        try:
+            with mutant.patch():
+                run_seed(seed)
+        except ViolationError:
+            run_seed(seed)  # to prove that the defect is the cause
+            return seed + 1
+    return None
 
 
 @contextmanager

@@ -207,6 +207,21 @@ class Retention:
 
 
 @contextmanager
+def slow_watchdogs() -> Iterator[None]:
+    """Slow down the timers that watch for hung disks and clients."""
+    with ExitStack() as stack:
+        for module, name in (
+            (disk_watchdog, "_SAMPLE_S"),
+            (isolation, "TICK_S"),
+            (labels, "INTERVAL_S"),
+            (markers, "_POLL_S"),
+            (memory_limiter, "_CHECK_S"),
+        ):
+            stack.enter_context(patch.object(module, name, 10 * HOUR_S))
+        yield
+
+
+@contextmanager
 def retention(home: Path, disks: int, seed: int = 0) -> Iterator[tuple[asyncio.Runner, Retention]]:
     """Yield the runner of a simulated machine, and the workload of its bookie."""
     real_advance, share = GcThread.advance, 1.0
@@ -222,14 +237,7 @@ def retention(home: Path, disks: int, seed: int = 0) -> Iterator[tuple[asyncio.R
         return _SCALE * copied.size_bytes / _COPIED_BYTES_PER_S / share
 
     with ExitStack() as stack:
-        for module, name in (
-            (disk_watchdog, "_SAMPLE_S"),
-            (isolation, "TICK_S"),
-            (labels, "INTERVAL_S"),
-            (markers, "_POLL_S"),
-            (memory_limiter, "_CHECK_S"),
-        ):
-            stack.enter_context(patch.object(module, name, 10 * HOUR_S))
+        stack.enter_context(slow_watchdogs())
         stack.enter_context(patch.object(planner, "rate_pause_s", pause_s))
         stack.enter_context(patch.object(GcThread, "advance", advance))
         stack.enter_context(patch.object(AddThrottle, "update"))

@@ -1,6 +1,7 @@
-"""The command line and the reports that the simulators of operators, disks and streams share."""
+"""The command line and the reports that the simulators of operators, disks, space and streams share."""
 
 import argparse
+import asyncio
 import gc
 import logging
 import shlex
@@ -14,6 +15,7 @@ from functools import partial
 from typing import Any
 
 from bkctl.runtime import sharded_dict
+from tests.sim.world import World
 
 
 @dataclass
@@ -48,6 +50,23 @@ def prepare_worker() -> None:
     sharded_dict._PARTS = 7  # creating a thousand shards for each simulated bookie takes a fifth of the time
     gc.freeze()
     gc.set_threshold(500_000, 20, 100)
+
+
+class _TraceHandler(logging.Handler):
+    def __init__(self, world: World) -> None:
+        super().__init__()
+        self._world = world
+
+    def emit(self, record: logging.LogRecord) -> None:
+        process = asyncio._get_running_loop()
+        if process is not None and not process.over:
+            self._world.log(process.name, f"logs: {record.getMessage()}")
+
+
+def trace_logs(world: World) -> None:
+    """Add the log messages of all simulated processes to the trace."""
+    logging.disable(logging.NOTSET)
+    logging.basicConfig(level=logging.INFO, handlers=[_TraceHandler(world)], force=True)
 
 
 def seed_range(text: str) -> range:

@@ -33,6 +33,7 @@ _REQUIRED = (
     r"sim/test_seeds.py::test_no_invariant_breaks\[(.*-a|generic-.)\]",
     r"sim/operator/test_operator.py::test_no_invariant_breaks\[(random commands.*|two operators)-0\]",
     r"sim/disks/test_disks.py::test_no_invariant_breaks\[(random faults|rolled back volumes|torn pages)\]",
+    r"sim/space/test_space.py::test_a_scenario_holds\[C1-.*\]",
     r"sim/streams/test_streams.py::test_readers_see_one_sequence_.*",
     r"sim/test_power_loss.py::test_nothing_acknowledged_is_lost_\w+\[adds_and_fences-one directory\]",
 )

@@ -52,7 +52,7 @@ class SmallDisks(OsFs):
         return volume
 
     def volume_of(self, path: Path) -> Volume | None:
-        return next((each for each in self.volumes if path.is_relative_to(each.root)), None)
+        return next((each for each in self.volumes if f"{path}/".startswith(f"{each.root}/")), None)
 
     def usable_bytes(self, path: Path) -> int:
         volume = self.volume_of(path)

@@ -1,8 +1,6 @@
 """Runs batches of seeds and replays failures, for `python -m tests.sim.disks`."""
 
-import asyncio
 import gc
-import logging
 import sys
 import traceback
 from dataclasses import replace
@@ -10,7 +8,7 @@ from dataclasses import replace
 from tests.sim.disks.mutants import MUTANTS, seeds_needed
 from tests.sim.disks.plans import PROFILES, ROUNDS, Plan, plan_of
 from tests.sim.disks.runner import run
-from tests.sim.runner import Batch, Simulator
+from tests.sim.runner import Batch, Simulator, trace_logs
 from tests.sim.simulation import SimulationError, ViolationError
 from tests.sim.world import World
 
@@ -52,21 +50,9 @@ def _reduced(plan: Plan) -> Plan:
     return plan
 
 
-class _TraceHandler(logging.Handler):
-    def __init__(self, world: World) -> None:
-        super().__init__()
-        self._world = world
-
-    def emit(self, record: logging.LogRecord) -> None:
-        process = asyncio._get_running_loop()
-        if process is not None and not process.over:
-            self._world.log(process.name, f"logs: {record.getMessage()}")
-
-
 def _replay(seeds: range, profile: str | None) -> bool:
     plan, world = _reduced(plan_of(seeds, profile)), World(0, trace=True)
-    logging.disable(logging.NOTSET)
-    logging.basicConfig(level=logging.INFO, handlers=[_TraceHandler(world)])
+    trace_logs(world)
     try:
         run(plan, world)
     except (ViolationError, SimulationError) as error:

@@ -38,7 +38,7 @@ _DISK_BYTES = 1 << 40
 _HOUR_MS = 3_600_000
 
 
-class _Fs(OsFs):
+class SimFs(OsFs):
     """Real files without syncs or threads. After a crash it refuses to open or change anything."""
 
     def __init__(self, usage: float = 0.5) -> None:
@@ -100,13 +100,14 @@ class _Fs(OsFs):
         return _DISK_BYTES
 
 
-class _Journal(SteppedJournal):
+class SimJournal(SteppedJournal):
     """Commits its queue a moment after the first append, as the journal's thread would."""
 
+    preallocate_bytes = 4096
     _due = False
 
     def __init__(self, settings: Any, *rest: Any, **calls: Any) -> None:
-        super().__init__(replace(settings, preallocate_bytes=4096), *rest, **calls)
+        super().__init__(replace(settings, preallocate_bytes=self.preallocate_bytes), *rest, **calls)
 
     def append(self, *arguments: Any, **named: Any) -> None:
         super().append(*arguments, **named)
@@ -135,7 +136,7 @@ class _NoLocks(DirectoryLocks):
 class SimEnvironment(Environment):
     """A simulated machine. Its jobs finish at once, and its indexes are in `indexes`."""
 
-    journal_class: Any = _Journal
+    journal_class: Any = SimJournal
     cache_bytes = _CACHE_BYTES
 
     def __init__(self, fs: Any, indexes: Disk | None = None) -> None:
@@ -217,7 +218,7 @@ class SimBookie:
         self._machines = machines
         self._directory = directory / name
         self._indexes = Disk()
-        self._fs = _Fs()
+        self._fs = SimFs()
         self._stored: dict[tuple[int, int], bytes] = {}  # what it had when it stopped
         self._identified: set[int] = set()  # the ledgers that it had identified and journaled by then
         self._generation_was_behind = False
@@ -241,9 +242,12 @@ class SimBookie:
         if self.process is not None or self.retired:
             return
         self.process = process = Process(self._machines, self.name)
-        self._fs, self._observer = _Fs(self.disk_usage), _Observer()
+        self._fs, self._observer = self._new_fs(), _Observer()
         self.starts, self._started_at = self.starts + 1, process.world.now
         process.call(self._start(process, replace(self.settings, **changed)))
+
+    def _new_fs(self) -> SimFs:
+        return SimFs(self.disk_usage)
 
     async def _start(self, process: Process, settings: BookieSettings) -> None:
         environment, observer = self.environment_class(self._fs, self._indexes), self._observer

@@ -35,10 +35,9 @@ from bkctl.server.rollback.reconciler import Reconciler
 from bkctl.server.rollback.retained import RetainedLedgers
 from bkctl.server.store_guard import StoreGuard
 from bkctl.storage.store_history import StoreHistory
-from tests.sim.mutant import Mutant, edited, together
+from tests.sim.mutant import Mutant, edited, seeds_until_violation, together
 from tests.sim.operator.plans import plan_of
 from tests.sim.operator.runner import run
-from tests.sim.simulation import ViolationError
 
 
 async def _create_at_version_0(tree: Any, path: str, data: bytes, *_version: Any) -> int:
@@ -380,10 +379,4 @@ MUTANTS = [
 
 def seeds_needed(mutant: Mutant) -> int | None:
     """Return how many seeds it takes to break an invariant with this defect, or None if none does."""
-    with mutant.patch():
-        for seed in range(mutant.seeds_max):
-            try:
-                run(plan_of(seed, mutant.profile))
-            except ViolationError:
-                return seed + 1
-    return None
+    return seeds_until_violation(mutant, lambda seed: run(plan_of(seed, mutant.profile)))

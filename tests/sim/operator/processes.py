@@ -51,6 +51,7 @@ class Machines:
         self.instant = False  # metadata requests take no time; for phases without concurrency, to save CPU
         self.lost_replies = 0.0  # the share of metadata writes whose reply is lost
         self.partitions: set[frozenset[str]] = set()  # pairs of process names, between which nothing arrives
+        self.on_sent: Callable[[Process, Process, bytes], None] = lambda _sender, _receiver, _data: None
 
     def are_partitioned(self, one: str, other: str) -> bool:
         return frozenset((one, other)) in self.partitions
@@ -239,7 +240,8 @@ class Transport(asyncio.Transport):
             self._process.name, self.peer._process.name
         )
         if not self._closing and not self._process.over and not self.has_lost_data:
-            self._carry(self.peer._receive, bytes(data))
+            self._process.machines.on_sent(self._process, self.peer._process, data := bytes(data))
+            self._carry(self.peer._receive, data)
 
     def writelines(self, parts: Any) -> None:
         self.write(b"".join(parts))

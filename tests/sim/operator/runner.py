@@ -4,7 +4,7 @@ import asyncio
 import os
 import shutil
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from unittest.mock import patch
@@ -67,9 +67,13 @@ def _simulated(world: World, simulation: Simulation) -> Iterator[None]:
 
 def run(plan: Plan, *, trace: bool = False) -> Simulation:
     """Run `plan`. Raises ViolationError for a violation, and SimulationError for any other failure."""
-    world = World(plan.seed, trace=trace)
-    directory = Path(tempfile.mkdtemp(prefix="bkctl-sim-", dir=_MEMORY_DIRECTORY))
     kind = ShardSimulation if plan.shards else _SIMULATIONS[plan.kind]
+    return run_as(kind, plan, World(plan.seed, trace=trace))
+
+
+def run_as(kind: Callable[[Plan, World, Path], Simulation], plan: Plan, world: World) -> Simulation:
+    """Run `plan` as this kind of simulation. Raises like `run`."""
+    directory = Path(tempfile.mkdtemp(prefix="bkctl-sim-", dir=_MEMORY_DIRECTORY))
     simulation = kind(plan, world, directory)
     failures: list[BaseException] = []
     with _simulated(world, simulation):
@@ -83,6 +87,8 @@ def run(plan: Plan, *, trace: bool = False) -> Simulation:
             for loop in reversed(world.loops):
                 loop.end()
             shutil.rmtree(directory)
-    context = f"\n{world.format_trace()}\n{plan}" if trace else f", profile {plan.profile}, seed {plan.seed}"
+    context = (
+        f"\n{world.format_trace()}\n{plan}" if world.trace else f", profile {plan.profile}, seed {plan.seed}"
+    )
     raise_failure(world, failures, context)
     return simulation
