@@ -120,6 +120,11 @@ class CopyRecords:
         keys = reversed(await self._read(ledger_id))
         return [_target(key) for key in keys if key == _key(_target(key), position)]
 
+    async def targets_since(self, ledger_id: LedgerId, since_ms: int) -> list[BookieId]:
+        """Return the targets of a ledger's copies that began or continued at `since_ms` or later."""
+        copies = await self._read(ledger_id)
+        return sorted({_target(key) for key, time_ms in copies.items() if time_ms >= since_ms})
+
     async def started_ms(self, ledger_id: LedgerId, bookie_id: BookieId) -> int | None:
         """Return when a copy to the bookie last began or continued, on the clock of its process."""
         copies = await self._read(ledger_id)
@@ -139,10 +144,9 @@ class CopyRecords:
         else:
             await self._update(ledger_id, lambda key, _: key == _key(bookie_id, position), {})
 
-    async def remove_older(self, limit_ms: int) -> None:
+    async def remove_older(self, ledger_id: LedgerId, limit_ms: int) -> None:
         """Forget the copies that began before `limit_ms`. Not every bookie removes its records."""
-        for ledger_id in sorted(await self.ledgers()):
-            await self._update(ledger_id, lambda _, time_ms: time_ms < limit_ms, {})
+        await self._update(ledger_id, lambda _, time_ms: time_ms < limit_ms, {})
 
     async def _read(self, ledger_id: LedgerId) -> dict[str, int]:
         with _unless_refused(self._tree):

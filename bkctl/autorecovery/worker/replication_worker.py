@@ -91,7 +91,11 @@ class ReplicationWorker:
     async def _expire_records(self) -> None:
         while True:
             await asyncio.sleep(_RECORD_CHECK_S)
-            await self._records.remove_older(now_ms() - _RECORD_AGE_MS)
+            ledger_ids = await self._records.ledgers()
+            async for marked in self._underreplication.list_marked():
+                ledger_ids.difference_update(marked)  # their parts may be the last replicas of some entries
+            for ledger_id in sorted(ledger_ids):
+                await self._records.remove_older(ledger_id, now_ms() - _RECORD_AGE_MS)
 
     async def _scan_loop(self) -> None:
         """Keep the queue up to date."""

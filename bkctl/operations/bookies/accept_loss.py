@@ -23,13 +23,14 @@ from bkctl.operations.bookies.control import call_own_bookie
 from bkctl.operations.bookies.evacuation import closed_fragments_on
 from bkctl.operations.bookies.lost_ends import LedgerEnd, LedgerEndFinder
 from bkctl.operations.bookies.replicate import OnDemandReplicator
-from bkctl.operations.progress import ProgressCallback, notify, report_step
+from bkctl.operations.progress import ProgressCallback, notify, report_step, warn
 from bkctl.replicas.lost_entries import (
     bookies_holding,
     bookies_that_may_return,
     bookies_with_offline_directory,
     find_unreadable,
 )
+from bkctl.replicas.parts import bookies_with_parts, plan_rescue
 from bkctl.runtime.text import count_of
 from bkctl.runtime.timestamps import now_ms
 from bkctl.types import BookieId, LedgerId, LedgerMetadata
@@ -125,6 +126,8 @@ class LossAcceptance:
     async def apply(self, planned: LedgerLoss) -> LedgerLoss:
         """Record the planned loss, and close the ledger if its end is unknown. Return what was recorded.
 
+        Entries that an interrupted copy has left on another bookie are kept.
+
         Raises ConflictError or MetadataVersionError if the ledger is locked or has changed since the plan.
         """
         marks = self._store.underreplication
@@ -160,8 +163,10 @@ class LossAcceptance:
         if loss.entries - planned.entries:
             raise changed
         await self._require_no_stray(loss)
-        record = LossRecord.of(closed).with_entries(loss.entries, now_ms())
         if loss:
+            closed, lost = await plan_rescue(self._client, self._ledger_id, closed, registered, loss.entries)
+            loss = LedgerLoss(closed, lost, end)
+            record = LossRecord.of(closed).with_entries(lost, now_ms())
             record = record if end is None else record.with_end(now_ms())
             await self._store.ledgers.write(self._ledger_id, record.stored_in(closed), found.version)
         return loss
@@ -251,7 +256,27 @@ async def plan_loss_acceptance(
             acceptance = LossAcceptance(
                 parts, ledger_id, holder=socket.gethostname(), lost_bookies=lost_bookies, access=access
             )
-            return LossPlan(ledger_id, await acceptance.plan(on_read), lost_bookies)
+            plan = LossPlan(ledger_id, await acceptance.plan(on_read), lost_bookies)
+        if plan.loss.entries:
+            await _report_parts(client, plan, await parts.bookie_check.registered(), progress)
+        return plan
+
+
+async def _report_parts(
+    client: BookKeeper, plan: LossPlan, registered: frozenset[BookieId], progress: ProgressCallback | None
+) -> None:
+    """Report which of the planned entries may survive in the parts of interrupted copies."""
+    ledger_id, loss = plan.ledger_id, plan.loss
+    rescue = await plan_rescue(client, ledger_id, loss.metadata, registered, loss.entries)
+    if saved := loss.entries - rescue.lost:
+        notify(progress, f"ledger {ledger_id}: an interrupted copy has saved {saved}, which will be kept")
+    holders = await bookies_with_parts(client, ledger_id, loss.metadata) if rescue.lost else []
+    for bookie_id in await bookies_that_may_return(client.metadata, holders, registered):
+        warn(
+            progress,
+            f"ledger {ledger_id}: {bookie_id} is down, and may have some of the lost entries from an"
+            " interrupted copy; start it first to keep them",
+        )
 
 
 async def accept_loss(client: BookKeeper, plan: LossPlan, progress: ProgressCallback | None) -> LedgerLoss:

@@ -53,6 +53,7 @@ from bkctl.replicas.lost_entries import (
     find_unreadable,
     lost_ranges,
 )
+from bkctl.replicas.parts import plan_rescue
 from bkctl.runtime.tasks import for_each
 from bkctl.runtime.timestamps import now_ms
 from bkctl.types import BookieId, EntryId, LedgerId, LedgerMetadata, MetadataState, Versioned
@@ -291,6 +292,8 @@ class Evacuation:
     ) -> None:
         """Re-replicate all fragments before raising the UnreadableEntriesError of one."""
         given_up = await self._lost_entries(ledger_id, metadata, self._named(ledger_id, metadata))
+        if given_up and await self._rescue(ledger_id, metadata, given_up):
+            return  # the next round has the new segments
         unreadable = []
         for fragment in fragments:
             adopt = partial(adopt_stray_replica, self._store, self._bookie_check, ledger_id, fragment)
@@ -307,6 +310,16 @@ class Evacuation:
             self.recorded.setdefault(ledger_id, []).extend(lost_ranges(metadata, given_up, _LOST_RUNS_MAX))
         if unreadable:
             raise unreadable[0]
+
+    async def _rescue(self, ledger_id: LedgerId, metadata: LedgerMetadata, lost: EntrySet) -> bool:
+        """Keep the lost entries that interrupted copies have saved, and return whether there are any."""
+        found, registered = await self._store.ledgers.read(ledger_id), await self._bookie_check.registered()
+        rescue = await plan_rescue(self._client, ledger_id, metadata, registered, lost)
+        if rescue.lost == lost:
+            return False
+        if found.value == metadata and await self._store.underreplication.holds_lock(ledger_id):
+            await self._store.ledgers.write(ledger_id, rescue.metadata, found.version)
+        return True
 
     async def plan_loss(self, ledger_id: LedgerId) -> PlannedLoss:
         """Return what `run` would give up of a ledger now, without changing it. Raises BkctlError."""

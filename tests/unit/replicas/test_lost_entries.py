@@ -2,6 +2,7 @@
 
 import asyncio
 import pickle
+import random
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, replace
@@ -26,12 +27,14 @@ from bkctl.errors import (
     TooManyRequestsError,
 )
 from bkctl.formats.loss_record import LossRecord
+from bkctl.metadata.copies import CopyRecords
 from bkctl.metadata.generations import Generations
 from bkctl.operations.bookies.accept_loss import LedgerLoss, LossAcceptance
 from bkctl.operations.bookies.evacuation import EvacuationOutcome
 from bkctl.quorum.schedule import RoundRobinSchedule
 from bkctl.replicas import fragments
 from bkctl.replicas.lost_entries import ENTRY_ID_MAX, LostRange
+from bkctl.runtime.timestamps import now_ms
 from bkctl.types import BookieId, DigestType, EntryId, LedgerId, LedgerMetadata, MetadataState, Segment
 from tests.support.packing import pack_entries
 from tests.support.sweeps import sweep
@@ -616,3 +619,42 @@ async def test_an_unknown_end_is_not_accepted_without_a_digest_type() -> None:
         with pytest.raises(RefusedError, match="its metadata names no digest type"):
             await it.accept()
         assert (await it.now()).state is MetadataState.OPEN
+
+
+# -- parts of interrupted copies -------------------------------------------------------------------
+
+
+async def lose_all_but_a_part(it: Scene, index: int, end: int, started_ms: int) -> BookieId:
+    """Copy one position up to `end`, lose the whole ensemble, and return the target."""
+    target = min(it.cluster.bookies.keys() - set(it.ensemble))
+    it.stored(target).update({n: body for n, body in it.stored(it.ensemble[index]).items() if n < end})
+    store = it.client.metadata
+    await CopyRecords(store.tree, store.root).add(it.ledger_id, target, (0, index), started_ms)
+    for bookie_id in it.ensemble:
+        await lose_bookie(it.cluster, it.client, bookie_id)
+    return target
+
+
+@pytest.mark.parametrize("seed", range(12))
+async def test_the_intact_entries_of_a_part_are_never_given_up(seed: int) -> None:
+    chance = random.Random(seed)
+    async with scene((chance.choice([2, 3]), 2, 2), 60, spare=3) as it:
+        index = chance.randrange(len(it.ensemble))
+        target = await lose_all_but_a_part(it, index, chance.choice([30, 41, 60]), now_ms())
+        corrupt = chance.sample(sorted(it.stored(target))[4:14], chance.randrange(2))
+        it.corrupt(target, *corrupt)
+        intact = it.stored(target).keys() - corrupt
+        if seed % 2:
+            await it.accept()
+        else:
+            for bookie_id in it.ensemble:
+                assert (await it.leave(bookie_id, (0, 59)))[0] is EvacuationOutcome.OK
+        assert set(LossRecord.of(await it.now()).entries) == set(range(60)) - intact
+        await on_demand(it.cluster, it.client).replicate(it.ledger_id)
+        assert intact.isdisjoint(await it.under_replicated())
+
+
+async def test_a_part_from_before_the_creation_of_the_ledger_is_not_used() -> None:
+    async with scene(count=60) as it:
+        await lose_all_but_a_part(it, 0, 30, started_ms=1)
+        assert (await it.accept()).entries.count == 60

@@ -230,7 +230,8 @@ async def test_old_records_of_copies_expire(cluster):
         records = CopyRecords(client.metadata.tree, client.metadata.root)
         for ledger_id, bookie_id, time_ms in [(1, B1, 10), (1, B2, 30), (2, B1, 10)]:
             await records.add(ledger_id, bookie_id, (0, 0), time_ms)
-        await records.remove_older(20)
+        for ledger_id in (1, 2):
+            await records.remove_older(ledger_id, 20)
         assert await records.all() == {1: {B2}}
 
 
