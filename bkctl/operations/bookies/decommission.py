@@ -122,6 +122,7 @@ async def plan_decommission(
     others = writable.difference([bookie_id], reserved, also_leaving)
     hosts = await client.chooser.hosts()
     space = await SpaceCheck.start(client, also_leaving | {bookie_id}, others)
+    await space.reserve_for_repairs(store)
     found = await find_affected_ledgers(
         store,
         frozenset([bookie_id]),

@@ -4,9 +4,11 @@ import asyncio
 from collections.abc import Collection
 from dataclasses import dataclass
 
+from bkctl.autorecovery.auditor.bookie_check import ledger_bookies
 from bkctl.autorecovery.worker.space_budget import SPACE_REMEDY, read_capacity
 from bkctl.client.bookkeeper import BookKeeper
 from bkctl.metadata.copies import CopyRecords
+from bkctl.metadata.store import MetadataStore
 from bkctl.placement.fitting import Fit
 from bkctl.replicas.space import needs_of
 from bkctl.runtime.text import count_of, format_bytes
@@ -19,9 +21,10 @@ class SpaceCheck:
 
     leaving: frozenset[BookieId]
     fit: Fit
-    begun: Collection[LedgerId]
+    begun: set[LedgerId]
     needed_bytes: int = 0
     waiting_ledgers: int = 0
+    repair_bytes: int = 0
 
     @classmethod
     async def start(
@@ -36,6 +39,26 @@ class SpaceCheck:
         begun = {ledger_id for ledger_id, holders in records.items() if not holders.isdisjoint(targets)}
         return cls(leaving, fit, begun)
 
+    async def reserve_for_repairs(self, store: MetadataStore) -> None:
+        """Set aside the space for the marked ledgers of other, lost bookies. Call it before `add`.
+
+        A copy of such a ledger counts in full even if it has begun, because it may be for either purpose.
+        """
+        registered = (await store.registration.sets()).registered
+        if self.leaving.isdisjoint(registered):  # then this is a repair too
+            return
+        repairs = Fit({}, self.fit.hosts)
+        repairs.room = self.fit.room
+        async for ledger_ids in store.underreplication.list_marked():
+            async for group in store.ledgers.read_many(ledger_ids):
+                for ledger_id, metadata in group:
+                    if isinstance(metadata, LedgerMetadata):
+                        lost = ledger_bookies(metadata) - registered - self.leaving
+                        for need in needs_of(ledger_id, metadata, lost):
+                            self.begun.discard(ledger_id)
+                            self.repair_bytes += sum(need.sizes.values())
+                            repairs.add(need)
+
     def add(self, ledger_id: LedgerId, metadata: LedgerMetadata) -> None:
         if ledger_id not in self.begun:
             needs = needs_of(ledger_id, metadata, self.leaving)
@@ -47,8 +70,11 @@ class SpaceCheck:
         """What does not fit, and what to do about it."""
         if not self.waiting_ledgers:
             return None
+        needed = format_bytes(self.needed_bytes)
+        if self.repair_bytes:
+            needed += f" after up to {format_bytes(self.repair_bytes)} for the repairs of lost bookies"
         return (
-            f"the replicas need {format_bytes(self.needed_bytes)}, and no bookie that may take them has space"
+            f"the replicas need {needed}, and no bookie that may take them has space"
             f" for {count_of(self.waiting_ledgers, 'ledger')} ({format_bytes(self.fit.missing_bytes)});"
             f" {SPACE_REMEDY}"
         )

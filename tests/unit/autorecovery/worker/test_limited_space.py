@@ -213,6 +213,19 @@ async def test_a_decommission_is_refused_unless_its_replicas_fit(cluster, limits
     assert "the replicas need 78.7 KiB" in refusal if is_refused else refusal is None
 
 
+@pytest.mark.parametrize("replicas", [1, 2])
+async def test_a_decommission_leaves_the_space_that_repairs_need(cluster, replicas):
+    ledger_id = await write(cluster)
+    add_spare(cluster, SIZE), add_spare(cluster, (replicas - 1) * SIZE)
+    async with cluster.client() as client:
+        admin, store = BookKeeperAdmin.from_client(client), client.metadata
+        await lose_bookie(cluster, client, B1)
+        assert (await admin.plan_decommission(B1)).refusal is None
+        await CopyRecords(store.tree, store.root).add(ledger_id, B3, (0, 0), 0)
+        refusal = (await admin.plan_decommission(B2)).refusal
+    assert "for the repairs of lost bookies" in refusal if replicas == 1 else refusal is None
+
+
 async def test_a_rebalance_counts_only_its_successful_moves_as_garbage(cluster):
     ledger_ids = [await write(cluster) for _ in range(3)]
     add_spare(cluster, SIZE)
