@@ -44,8 +44,9 @@ _NO_COLLECTION_S = 600.0  # how long the bookie's garbage is then disregarded
 _POLL_S = 0.1
 
 SPACE_REMEDY = (
-    "add a bookie or free some space (see 'bkctl cluster df'); to use the space that is kept for clients, run"
-    " 'bkctl bookie recover' or 'bkctl autorecovery replicate' with --ignore-space"
+    "add a bookie or free some space (see 'bkctl cluster df'); to use the space that is kept for clients,"
+    " lower bkctl.clientReserveRatio and run 'bkctl bookie config reload'; 'bkctl bookie recover"
+    " --ignore-space' also starts copies that cannot finish, which makes their targets read-only"
 )
 
 log = logging.getLogger(__name__)

@@ -269,7 +269,11 @@ async def _report_parts(
     ledger_id, loss = plan.ledger_id, plan.loss
     rescue = await plan_rescue(client, ledger_id, loss.metadata, registered, loss.entries)
     if saved := loss.entries - rescue.lost:
-        notify(progress, f"ledger {ledger_id}: an interrupted copy has saved {saved}, which will be kept")
+        notify(
+            progress,
+            f"ledger {ledger_id}: of the lost entries, accepting the loss restores {saved} from an"
+            f" interrupted copy, so it gives up only {rescue.lost.count:,}",
+        )
     holders = await bookies_with_parts(client, ledger_id, loss.metadata) if rescue.lost else []
     for bookie_id in await bookies_that_may_return(client.metadata, holders, registered):
         warn(

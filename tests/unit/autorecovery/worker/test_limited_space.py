@@ -284,3 +284,11 @@ async def test_an_unfinished_decommission_explains_how_to_keep_the_bookie(cluste
             await admin.decommission(await admin.plan_decommission(B1), progress=events.append)
         ).removed
     assert "bkctl bookie readonly off b1" in str(events)
+
+
+async def test_the_remedy_for_a_lack_of_space_names_the_safe_way_first_and_the_risk_of_the_other(cluster):
+    await write(cluster)
+    add_spare(cluster, 0)
+    async with cluster.client() as client:
+        refusal = (await BookKeeperAdmin.from_client(client).plan_decommission(B1)).refusal
+    assert refusal.index("clientReserveRatio") < refusal.index("--ignore-space") < refusal.index("read-only")
