@@ -2,6 +2,7 @@
 
 from unittest.mock import AsyncMock, patch
 
+from bkctl.autorecovery.worker import space_account
 from bkctl.autorecovery.worker.fragment_copy import FragmentCopy
 from bkctl.autorecovery.worker.space_account import SpaceAccount
 from bkctl.autorecovery.worker.space_budget import SpaceBudget
@@ -92,6 +93,13 @@ MUTANTS = [
         lambda: patch.object(Capacity, "pool_of", lambda *_: 0),
         "competing workers",
         40,
+    ),
+    Mutant(
+        "C12",
+        "a copy starts without a margin for the overhead of storage",
+        lambda: patch.object(space_account, "with_margin", lambda size_bytes: size_bytes),
+        "abandoned parts",
+        300,
     ),
 ]
 

@@ -101,7 +101,8 @@ class _Generator:
         return [*faults, *self.lost_bookie()]
 
     def decommission(self) -> list[str]:
-        steps = [*self.spares(), *self.clients(), *self.one([], [], [self.fault("kill")], ["lose b0"])]
+        spares = self.spares() if self.one(True, False) else [self.bookie(0.3, 0.9)]
+        steps = [*spares, *self.clients(), *self.one([], [], [self.fault("kill")], ["lose b0"])]
         return [*steps, *[self.command("decommission b0"), "finish"] * 2]
 
     def rebalance(self) -> list[str]:
