@@ -74,15 +74,18 @@ class ReplicaCheck:
         try:
             async with take_turn(self._storage.directory_for(ledger_id).io, IoClass.REPAIR):
                 held = await held_entries(self._storage, ledger_id)
-            replicas = [held[:0]]
-            for segment, end, inside in _segments(metadata, held):
-                if is_unfinished or _ends_early(metadata, int(inside[-1]), end):
-                    sources = {BookieIndex(index): each for index, each in enumerate(segment.ensemble)}
+            parts = [
+                (segment, inside)
+                for segment, end, inside in _segments(metadata, held)
+                if is_unfinished or _ends_early(metadata, int(inside[-1]), end)
+            ]
+            # While an entry is unavailable, `clearance` would keep a part's logs with all their garbage.
+            if parts and not await self.unlisted_entry(ledger_id, metadata):
+                for segment, inside in parts:
                     for batch in _batches(inside):
-                        await self._read(ledger_id, metadata, sources, batch)
-                else:
-                    replicas.append(inside)
-            await self._require_all_replicas(ledger_id, metadata, np.concatenate(replicas))
+                        await self._read(ledger_id, metadata, _members(segment), batch)
+                    held = held[(held < inside[0]) | (held > inside[-1])]
+            await self._require_all_replicas(ledger_id, metadata, held)
         except (BkctlError, OSError) as error:
             return str(error)
         return ""
@@ -134,10 +137,8 @@ class ReplicaCheck:
                         lists[bookie_id] = await self._list(bookie_id, ledger_id)
                     if (listed := lists[bookie_id]) is not None:
                         unlisted -= {i for i in unlisted.intersection(entry_ids.tolist()) if i in listed}
-                for index, bookie_id, entry_ids in _fragments(metadata, np.array(sorted(unlisted), np.int64)):
-                    await self._read(
-                        ledger_id, metadata, {index: bookie_id}, entry_ids.tolist(), all_needed=True
-                    )
+                for segment, _, inside in _segments(metadata, np.array(sorted(unlisted), np.int64)):
+                    await self._read(ledger_id, metadata, _members(segment), inside.tolist(), all_needed=True)
                 await asyncio.sleep(0)
         except BkctlError as error:
             return str(error)
@@ -235,6 +236,10 @@ def _segments(
     for segment, end in metadata.finished_segments():
         if (inside := held[held.searchsorted(segment.first_entry_id) : held.searchsorted(end)]).size:
             yield segment, end, inside
+
+
+def _members(segment: Segment) -> dict[BookieIndex, BookieId]:
+    return {BookieIndex(index): bookie_id for index, bookie_id in enumerate(segment.ensemble)}
 
 
 def _ends_early(metadata: LedgerMetadata, last_entry_id: int, end: int) -> bool:

@@ -238,7 +238,9 @@ class SpaceOracle:
         metadata = ledger.metadata
         if not metadata.closed or any(bookie.bookie_id in each.ensemble for each in metadata.segments):
             return True
-        for entry_id in set(entry_ids).intersection(self._entry_ids(ledger)):
+        for entry_id in (
+            self._entry_ids(ledger) if entry_ids else ()
+        ):  # an unindexed record may be any of them
             if not any(self._oracle.has(each, ledger, entry_id) for each in ledger.write_set(entry_id)):
                 self._world.covered["part kept as the last replica"] += 1
                 return True

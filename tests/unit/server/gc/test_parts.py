@@ -45,12 +45,30 @@ async def test_a_part_is_deleted_beside_a_lost_bookie_unless_an_entry_has_no_oth
             is_last = any(
                 all(i == lost or (ensemble[i], n) in bad for i in schedule.write_set(n)) for n in held
             )
+            is_last |= any(
+                all(i == lost or (ensemble[i], n) in w.others.missing for i in schedule.write_set(n))
+                for n in range(8)
+            )
             ledger_id = await copied(w, metadata, held, is_recorded=is_recorded)
             if is_last or (is_complete and not is_recorded):  # the latter is a moved replica
                 expected.add(ledger_id)
             outcomes.add((is_last, is_complete, is_recorded))
         assert await w.collect() is None
         assert (w.held(), len(outcomes)) == (expected, 8)
+
+
+@pytest.mark.parametrize("lists", [True, False], ids=["lists", "no lists"])
+async def test_the_log_of_a_part_is_freed_once_every_entry_of_its_ledger_is_available(tmp_path, lists):
+    async with world(tmp_path) as w:
+        w.others.have_lists, w.others.down, w.others.missing = lists, {"a"}, {("b", 8)}
+        part, collector = await copied(w, described("ab", last=9), range(5)), w.server.collector
+        await w.server.flush()
+        await collector.run_now(force=True)
+        assert (w.held(), collector.status().kept_logs) == ({part}, ())
+        w.others.missing.clear()
+        await collector.run_now(force=True)
+        assert (w.held(), collector.status().kept_logs) == (set(), ())
+        assert collector.status().counters.reclaimed_bytes > 0
 
 
 @pytest.mark.system
