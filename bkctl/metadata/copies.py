@@ -1,7 +1,8 @@
 """Stores the space that copies of replicas have claimed, and the targets of unfinished copies.
 
     timeline/claims/SESSION-N   ephemeral: the bytes that one process may still copy, by `BOOKIE/POOL`
-    timeline/copies/LEDGER      when each unfinished copy began, by `BOOKIE/FIRST_ENTRY/POSITION`
+    timeline/copies/LEDGER      when each unfinished copy began, by `BOOKIE/FIRST_ENTRY/POSITION`, and when
+                                its target had no entry of the ledger, by `BOOKIE/empty/LEDGER_IDENTITY`
 
 Both are JSON objects of numbers. They must not stop re-replication, so a node counts as empty if it is
 corrupt, or if the store refuses it. They are below `timeline`, so backups omit them and undo does not revert
@@ -23,12 +24,14 @@ from bkctl.errors import (
     NoNodeError,
 )
 from bkctl.formats.bounded_json import parse_json
+from bkctl.formats.ledger_identity import is_same
 from bkctl.metadata.api import ANY_VERSION, MetadataTree, Node, SessionState
 from bkctl.metadata.generations import timeline_path
 from bkctl.runtime.batches import batched
 from bkctl.types import BookieId, LedgerId
 
 _READS_AT_ONCE = 500
+_EMPTY = "/empty/"
 _COPIES_MAX = 200  # that are recorded for one ledger
 
 log = logging.getLogger(__name__)
@@ -120,20 +123,38 @@ class CopyRecords:
         keys = reversed(await self._read(ledger_id))
         return [_target(key) for key in keys if key == _key(_target(key), position)]
 
-    async def targets_since(self, ledger_id: LedgerId, since_ms: int) -> list[BookieId]:
-        """Return the targets of a ledger's copies that began or continued at `since_ms` or later."""
-        copies = await self._read(ledger_id)
-        return sorted({_target(key) for key, time_ms in copies.items() if time_ms >= since_ms})
+    async def parts(self, ledger_id: LedgerId, identity: bytes) -> dict[BookieId, bool]:
+        """Return each target, and whether its entries provably belong to the ledger with this identity."""
+        keys = sorted(await self._read(ledger_id))
+        proven = dict.fromkeys(map(_target, keys), False)
+        for key in keys:
+            with suppress(ValueError):
+                if is_same(bytes.fromhex(key.partition(_EMPTY)[2]), identity):
+                    proven[_target(key)] = True
+        return proven
 
     async def started_ms(self, ledger_id: LedgerId, bookie_id: BookieId) -> int | None:
         """Return when a copy to the bookie last began or continued, on the clock of its process."""
         copies = await self._read(ledger_id)
         return max((time_ms for key, time_ms in copies.items() if _target(key) == bookie_id), default=None)
 
-    async def add(self, ledger_id: LedgerId, bookie_id: BookieId, position: Position, now_ms: int) -> None:
-        """Record that a copy begins or continues."""
-        new = _key(bookie_id, position)
-        await self._update(ledger_id, lambda key, _: key == new, {new: now_ms})
+    async def add(
+        self,
+        ledger_id: LedgerId,
+        bookie_id: BookieId,
+        position: Position,
+        now_ms: int,
+        *,
+        empty_for: bytes | None = None,
+    ) -> None:
+        """Record that a copy begins or continues.
+
+        `empty_for` is the identity of the ledger, if the bookie confirms that it has no entry with its id.
+        """
+        added = {_key(bookie_id, position): now_ms}
+        if empty_for is not None:
+            added[f"{bookie_id}{_EMPTY}{empty_for.hex()}"] = now_ms
+        await self._update(ledger_id, lambda key, _: key in added, added)
 
     async def remove(
         self, ledger_id: LedgerId, bookie_id: BookieId, position: Position | None = None
@@ -162,6 +183,8 @@ class CopyRecords:
                 node = await self._tree.get_if_exists(path)
                 kept = [each for each in _decode(node).items() if not is_removed(*each)]
                 new = dict(kept[-_COPIES_MAX:]) | added
+                targets = {_target(key) for key in new if _EMPTY not in key}
+                new = {key: time_ms for key, time_ms in new.items() if _target(key) in targets}
                 data = json.dumps(new).encode()
                 with suppress(BadVersionError, NodeExistsError, NoNodeError):
                     if node is None:

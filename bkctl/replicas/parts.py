@@ -1,7 +1,8 @@
 """Finds lost entries in the *parts* that interrupted copies have left outside a ledger's ensembles.
 
 A part cannot be compared with its source any more, so it is used only for entries that an operator is about
-to give up, and only if its copy is on record. An earlier ledger with the same id has valid digests too.
+to give up. Its bookie must also have had no entry with the ledger's id when the copy began, because those of
+an earlier ledger have valid digests too.
 """
 
 from collections.abc import Collection
@@ -9,6 +10,7 @@ from typing import NamedTuple
 
 from bkctl.client.bookkeeper import BookKeeper
 from bkctl.formats.entry_set import EntrySet
+from bkctl.formats.ledger_identity import identity_of
 from bkctl.metadata.copies import CopyRecords
 from bkctl.replicas.fragments import (
     find_missing_fragments,
@@ -29,10 +31,10 @@ class Rescue(NamedTuple):
 
 async def bookies_with_parts(
     client: BookKeeper, ledger_id: LedgerId, metadata: LedgerMetadata
-) -> list[BookieId]:
-    """Return the targets of the unfinished copies that began after the ledger's creation."""
+) -> dict[BookieId, bool]:
+    """Return the targets of the unfinished copies, and whether each one's part may be used."""
     records = CopyRecords(client.metadata.tree, client.metadata.root)
-    return await records.targets_since(ledger_id, metadata.ctime_ms or 0)
+    return await records.parts(ledger_id, identity_of(metadata))
 
 
 async def plan_rescue(
@@ -49,10 +51,10 @@ async def plan_rescue(
     """
     rescue = Rescue(metadata, lost)
     if lost and metadata.closed:
-        for bookie_id in await bookies_with_parts(client, ledger_id, metadata):
-            while bookie_id in registered and (
-                better := await _use_part(client, ledger_id, rescue, bookie_id, registered)
-            ):
+        for bookie_id, is_usable in (await bookies_with_parts(client, ledger_id, metadata)).items():
+            if not is_usable or bookie_id not in registered:
+                continue
+            while better := await _use_part(client, ledger_id, rescue, bookie_id, registered):
                 rescue = better
     return rescue
 

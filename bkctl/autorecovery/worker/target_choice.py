@@ -17,16 +17,13 @@ from bkctl.autorecovery.worker.fragment_copy import SYNCING_WRITES, TargetReject
 from bkctl.autorecovery.worker.space_budget import NoSpaceError, SendGuard, Shortage, SpaceBudget
 from bkctl.client.bookkeeper import BookKeeper
 from bkctl.client.ensemble.bookie_watcher import BookieWatcher
-from bkctl.errors import (
-    BookKeeperError,
-    NotEnoughBookiesError,
-)
+from bkctl.errors import BookKeeperError, NoSuchEntryError, NoSuchLedgerError, NotEnoughBookiesError
 from bkctl.formats.entry_set import EntrySet
+from bkctl.formats.ledger_identity import identity_of
 from bkctl.metadata.copies import CopyRecords, Position
 from bkctl.replicas.checker import LedgerChecker
-from bkctl.replicas.fragments import (
-    LedgerFragment,
-)
+from bkctl.replicas.fragments import LedgerFragment
+from bkctl.runtime import running_time
 from bkctl.runtime.timestamps import now_ms
 from bkctl.types import BookieId, LedgerId, LedgerMetadata
 
@@ -192,5 +189,15 @@ class TargetChoice:
             ledger_id, target, size_bytes, with_garbage=with_garbage, continues=target in copy.remainders
         ) as guard:
             if copy.is_recorded:
-                await self._records.add(ledger_id, target, copy.position, now_ms())
+                empty_for = identity_of(copy.metadata) if await self._is_empty(target, ledger_id) else None
+                await self._records.add(ledger_id, target, copy.position, now_ms(), empty_for=empty_for)
             return await copy.send(target, guard)
+
+    async def _is_empty(self, target: BookieId, ledger_id: LedgerId) -> bool:
+        """Return whether a bookie confirms that it has no entry with this ledger id."""
+        try:
+            async with running_time.timeout(self._client.settings.read_timeout_ms / 1000):
+                await self._client.pool.channel(target).read_last(ledger_id)
+        except (BookKeeperError, TimeoutError) as error:
+            return isinstance(error, NoSuchEntryError | NoSuchLedgerError)
+        return False

@@ -274,7 +274,14 @@ async def _report_parts(
             f"ledger {ledger_id}: of the lost entries, accepting the loss restores {saved} from an"
             f" interrupted copy, so it gives up only {rescue.lost.count:,}",
         )
-    holders = await bookies_with_parts(client, ledger_id, loss.metadata) if rescue.lost else []
+    parts = await bookies_with_parts(client, ledger_id, loss.metadata) if rescue.lost else {}
+    holders = [bookie_id for bookie_id, is_usable in parts.items() if is_usable]
+    for bookie_id in sorted(parts.keys() - holders):
+        warn(
+            progress,
+            f"ledger {ledger_id}: the interrupted copy on {bookie_id} is not used, because it may include"
+            " entries of an earlier ledger with this id; inspect them there before you accept the loss",
+        )
     for bookie_id in await bookies_that_may_return(client.metadata, holders, registered):
         warn(
             progress,

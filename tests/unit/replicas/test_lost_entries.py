@@ -26,6 +26,7 @@ from bkctl.errors import (
     RefusedError,
     TooManyRequestsError,
 )
+from bkctl.formats.ledger_identity import identity_of
 from bkctl.formats.loss_record import LossRecord
 from bkctl.metadata.copies import CopyRecords
 from bkctl.metadata.generations import Generations
@@ -624,12 +625,14 @@ async def test_an_unknown_end_is_not_accepted_without_a_digest_type() -> None:
 # -- parts of interrupted copies -------------------------------------------------------------------
 
 
-async def lose_all_but_a_part(it: Scene, index: int, end: int, started_ms: int) -> BookieId:
+async def lose_all_but_a_part(it: Scene, index: int, end: int, empty_for: bytes | None) -> BookieId:
     """Copy one position up to `end`, lose the whole ensemble, and return the target."""
     target = min(it.cluster.bookies.keys() - set(it.ensemble))
     it.stored(target).update({n: body for n, body in it.stored(it.ensemble[index]).items() if n < end})
     store = it.client.metadata
-    await CopyRecords(store.tree, store.root).add(it.ledger_id, target, (0, index), started_ms)
+    await CopyRecords(store.tree, store.root).add(
+        it.ledger_id, target, (0, index), now_ms(), empty_for=empty_for
+    )
     for bookie_id in it.ensemble:
         await lose_bookie(it.cluster, it.client, bookie_id)
     return target
@@ -640,7 +643,9 @@ async def test_the_intact_entries_of_a_part_are_never_given_up(seed: int) -> Non
     chance = random.Random(seed)
     async with scene((chance.choice([2, 3]), 2, 2), 60, spare=3) as it:
         index = chance.randrange(len(it.ensemble))
-        target = await lose_all_but_a_part(it, index, chance.choice([30, 41, 60]), now_ms())
+        target = await lose_all_but_a_part(
+            it, index, chance.choice([30, 41, 60]), identity_of(await it.now())
+        )
         corrupt = chance.sample(sorted(it.stored(target))[4:14], chance.randrange(2))
         it.corrupt(target, *corrupt)
         intact = it.stored(target).keys() - corrupt
@@ -654,7 +659,9 @@ async def test_the_intact_entries_of_a_part_are_never_given_up(seed: int) -> Non
         assert intact.isdisjoint(await it.under_replicated())
 
 
-async def test_a_part_from_before_the_creation_of_the_ledger_is_not_used() -> None:
+@pytest.mark.parametrize("was_empty", [False, True])
+async def test_a_part_that_may_belong_to_an_earlier_ledger_is_not_used(was_empty: bool) -> None:
     async with scene(count=60) as it:
-        await lose_all_but_a_part(it, 0, 30, started_ms=1)
+        earlier = identity_of(replace(await it.now(), creator_token=1, created_ms=1, ctime_ms=1))
+        await lose_all_but_a_part(it, 0, 30, earlier if was_empty else None)
         assert (await it.accept()).entries.count == 60

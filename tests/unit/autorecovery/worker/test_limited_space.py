@@ -18,6 +18,7 @@ from bkctl.operations.bookies.evacuation import closed_fragments_on
 from bkctl.operations.bookies.rebalance import RebalancePlan, uncollected_bytes
 from bkctl.operations.bookies.relocation import replicas_by_bookie
 from bkctl.placement.balance import BalancePlan, Disk, ReplicaMove
+from bkctl.replicas.parts import bookies_with_parts
 from bkctl.runtime.tasks import cancel
 from bkctl.types import Segment
 from tests.unit.autorecovery.helpers import (
@@ -121,10 +122,13 @@ async def test_the_ledgers_with_the_fewest_replicas_get_the_space(cluster, mover
             assert sorted(spare.ledgers) == urgent
 
 
-async def test_an_interrupted_copy_continues_on_its_target_and_needs_only_the_rest(cluster):
+@pytest.mark.parametrize("was_empty", [True, False])
+async def test_an_interrupted_copy_continues_on_its_target_and_needs_only_the_rest(cluster, was_empty):
     ledger_id = await write(cluster, 20, 200_000)
     spare, others = add_spare(cluster, 4_500_000), [add_spare(cluster, 0) for _ in range(6)]
     spare.add_delay_s = 0.1
+    if not was_empty:
+        spare.ledgers[ledger_id] = {19: cluster.bookies[B1].ledgers[ledger_id][19]}
     async with cluster.client() as client:
         records = CopyRecords(client.metadata.tree, client.metadata.root)
         await lose_bookie(cluster, client, B1)
@@ -134,6 +138,8 @@ async def test_an_interrupted_copy_continues_on_its_target_and_needs_only_the_re
         await cancel([first])
         await asyncio.sleep(5)
         assert await records.all() == {ledger_id: {B3}}
+        metadata = await read_metadata(client, ledger_id)
+        assert await bookies_with_parts(client, ledger_id, metadata) == {B3: was_empty}
         assert (await BookKeeperAdmin.from_client(client).plan_decommission(B1)).refusal is None
         for each in others:
             each.copy_limit_bytes = 1 << 30
