@@ -16,6 +16,7 @@ from tests.support.small_disks import MIB, SmallDisks, Volume
 
 _JOURNAL_DISK_BYTES = 1 << 30
 _LOG_HEADER_BYTES = 1024
+_STARTS_MAX = 20
 _CHECK_US = 100 * MS  # the shipped interval for disks of this size
 
 
@@ -210,7 +211,8 @@ class FiniteBookie(SimBookie):
         """Start again, as a service manager would after a start that has lost a reply of the store."""
         assert self.process is not process or self.server is None, f"expect that {self.name} keeps running"
         super()._exit(process)
-        self.start()
+        if self.starts < _STARTS_MAX:  # a decommissioned bookie refuses every start
+            self.start()
 
     def _note_mode(self) -> None:
         if self.server is not None:

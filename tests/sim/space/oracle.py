@@ -153,6 +153,9 @@ class SpaceOracle:
             free = max(0, limit - sum(bookie.bookie_id in write_set for write_set in write_sets))
             return min(free, sum(bookie.bookie_id not in write_set for write_set in moving))
 
+        silent = (each.bookie_id for each in self._bookies.values() if each.server is None)
+        if any(self._store.find(f"/ledgers/available/{bookie_id}") for bookie_id in silent):
+            return True  # nobody can know the space of a bookie that has just crashed
         return len(moving) <= sum(entries_taken(each) for each in self._bookies.values() if not each.retired)
 
     def _is_repairable(self, ledger: Ledger) -> bool:
