@@ -155,7 +155,7 @@ class SpaceOracle:
 
         silent = (each.bookie_id for each in self._bookies.values() if each.server is None)
         if any(self._store.find(f"/ledgers/available/{bookie_id}") for bookie_id in silent):
-            return True  # nobody can know the space of a bookie that has just crashed
+            return True  # the space of a bookie that has just crashed is unknown
         return len(moving) <= sum(entries_taken(each) for each in self._bookies.values() if not each.retired)
 
     def _is_repairable(self, ledger: Ledger) -> bool:
@@ -241,9 +241,8 @@ class SpaceOracle:
         metadata = ledger.metadata
         if not metadata.closed or any(bookie.bookie_id in each.ensemble for each in metadata.segments):
             return True
-        for entry_id in (
-            self._entry_ids(ledger) if entry_ids else ()
-        ):  # an unindexed record may be any of them
+        # All entries count, because an unindexed record may be any of them.
+        for entry_id in self._entry_ids(ledger) if entry_ids else ():
             if not any(self._oracle.has(each, ledger, entry_id) for each in ledger.write_set(entry_id)):
                 self._world.covered["part kept as the last replica"] += 1
                 return True
