@@ -1,8 +1,13 @@
 """Copies between real bookies continue, leave no parts behind, and read a hard disk with few seeks."""
 
+import re
+import subprocess
+import sys
+
 from benchmarks.measurements import rereplication
 from tests.support.cluster import Cluster
 from tests.support.parts import LINES, journaled_lines, leave_part
+from tests.support.polling import eventually
 
 
 def test_parts_beside_a_lost_bookie_are_continued_or_reclaimed_unless_they_are_the_last_replica(tmp_path):
@@ -23,6 +28,26 @@ def test_parts_beside_a_lost_bookie_are_continued_or_reclaimed_unless_they_are_t
         assert journaled_lines(spare.directory) - before == 100 + 2
         cluster.stop(source)
         assert cluster.run("ledger", "read", "7", "--raw") == LINES
+
+
+def test_the_part_of_an_interrupted_copy_survives_the_loss_of_its_source(tmp_path):
+    with Cluster(tmp_path, 1) as cluster:
+        source = cluster[0].name
+        lines = [(b"<entry %d>" % number).ljust(4000, b".") + b"\n" for number in range(4000)]
+        cluster.run("ledger", "write", "--id", "7", "-E", "1", stdin=b"".join(lines))
+        spare = cluster.add("spare")
+        cluster.start()
+        words = ["bookie", "recover", source, "--yes", "--rate", "100K", "-u", cluster.uri]
+        with subprocess.Popen([sys.executable, "-m", "bkctl", *words]) as copy:
+            try:
+                eventually(lambda: journaled_lines(spare.directory) >= 20, "a part on the spare")
+            finally:
+                copy.terminate()
+        journal = b"".join(path.read_bytes() for path in spare.directory.rglob("*.txn"))
+        saved = re.search(rb"<entry (\d+)>", journal)[1].decode()
+        cluster.stop(source)
+        cluster.run("ledger", "accept-loss", "7", "--lost-bookie", source, "--confirm", "7")
+        assert cluster.run("ledger", "read", f"7:{saved}-{saved}", "--raw") == lines[int(saved)]
 
 
 def test_the_pieces_of_neighbouring_ledgers_share_their_seeks(on_disk):
