@@ -12,7 +12,7 @@ of a ledger sends the same requests.
 Source: none. Upstream reports only the total and the free bytes.
 """
 
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
@@ -22,6 +22,7 @@ from bkctl.formats.disk_reserve import resume_bytes
 from bkctl.server.disk_monitor import DirectoryReport, DirectoryRole, DiskSpace
 from bkctl.server.gc.policy import GcPolicy
 from bkctl.server.gc.pressure import Disk, disks_by_path, file_systems
+from bkctl.server.gc.reclaimable import Reclaimable
 
 _INDEX_BYTES_PER_ENTRY = 24  # a key and a location
 _ASSUMED_ENTRY_BYTES = 1024
@@ -34,11 +35,11 @@ class DirectoryLoad:
 
     Attributes:
         pending_bytes: The entries that were unflushed when the check began, or have arrived since.
-        garbage_bytes: What garbage collection frees by itself as the disk fills up.
+        garbage: What garbage collection frees by itself as the disk fills up.
     """
 
-    pending_bytes: int = 0
-    garbage_bytes: int = 0
+    pending_bytes: int
+    garbage: Reclaimable
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,11 +48,12 @@ class _Room:
 
     size_bytes: float
     kept_bytes: float
-    garbage_bytes: int
+    garbage: Reclaimable
     is_full: bool
 
     def left(self, *, for_copies: bool, collected: bool) -> float:
-        freed_bytes = self.garbage_bytes if collected else 0
+        garbage_bytes = self.garbage.copy_bytes if for_copies else self.garbage.client_bytes
+        freed_bytes = garbage_bytes if collected else 0
         if self.is_full and not freed_bytes:
             return 0
         return max(0, self.size_bytes + freed_bytes - (self.kept_bytes if for_copies else 0))
@@ -95,7 +97,7 @@ def capacity_of(
         tuple(map(distinct.index, pools.of_directories)),
         reclaimable_bytes=later_bytes - usable_bytes if later_bytes else 0,
         reclaimable_copy_bytes=sum(later.values()) - sum(copy_bytes) if later_bytes else 0,
-        garbage_bytes=sum(load.garbage_bytes for load in loads),
+        garbage_bytes=sum(load.garbage.client_bytes for load in loads),
         threshold_ratio=policy.usage_max,
     )
 
@@ -117,7 +119,7 @@ class _Pools:
         devices = {report.path: report.device for group in groups for report in group}
         self.of_directories: list[int | None] = []
         self._in_service: list[tuple[int, int]] = []  # the pools of each directory and of its index
-        pending, garbage = Counter[int](), Counter[int]()
+        pending, garbage = Counter[int](), defaultdict[int, list[Reclaimable]](list)
         indexes = settings.index_directories or settings.ledger_directories
         for path, index_path, load in zip(settings.ledger_directories, indexes, loads, strict=True):
             if path not in devices or index_path not in devices:
@@ -127,7 +129,7 @@ class _Pools:
             self._in_service.append((devices[path], devices[index_path]))
             pending[devices[path]] += load.pending_bytes
             pending[devices[index_path]] += int(index_share * load.pending_bytes)
-            garbage[devices[path]] += load.garbage_bytes
+            garbage[devices[path]].append(load.garbage)
         self._rooms = {
             pool: _room(settings, policy, disks[group[0].path], group, pending[pool], garbage[pool])
             for pool, group in ((group[0].device, group) for group in groups)
@@ -163,21 +165,20 @@ def _room(
     disk: Disk,
     reports: Sequence[DirectoryReport],
     pending_bytes: int,
-    garbage_bytes: int,
+    directories: Sequence[Reclaimable],
 ) -> _Room:
     size_bytes = disk.usable_bytes - disk.floor_bytes - pending_bytes
-    # If the reserves take most of a disk, a share of its size would leave nothing for copies.
-    kept_bytes = settings.client_reserve_ratio * min(disk.total_bytes, 2 * disk.capacity_bytes)
     if journals := [report for report in reports if report.role is DirectoryRole.JOURNAL]:
         # On a disk that is almost full, a journal keeps its preallocation and a short file.
         file_bytes = min(disk.journal_bytes, 2 * policy.journal_preallocate_bytes)
         size_bytes += sum(report.transient_bytes for report in journals)
         size_bytes -= len(journals) * max(file_bytes, policy.journal_preallocate_bytes)
-        if kept_bytes:  # until a checkpoint ends, its entries are stored twice
-            kept_bytes = max(kept_bytes, disk.working_bytes)
-    if disk.is_full and not _resumes(settings, reports[0], garbage_bytes):
-        garbage_bytes = 0
-    return _Room(size_bytes, kept_bytes, garbage_bytes, disk.is_full)
+    garbage = Reclaimable(
+        sum(each.client_bytes for each in directories), sum(each.copy_bytes for each in directories)
+    )
+    if disk.is_full and not _resumes(settings, reports[0], garbage.client_bytes):
+        garbage = Reclaimable()
+    return _Room(size_bytes, disk.client_bytes, garbage, disk.is_full)
 
 
 def _resumes(settings: BookieSettings, report: DirectoryReport, freed_bytes: int) -> bool:

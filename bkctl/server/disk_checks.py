@@ -92,10 +92,8 @@ class DiskChecks:
     def capacity(self) -> Capacity:
         """Return what the bookie still accepts, by the last check and the adds that it has not seen."""
         loads = [
-            DirectoryLoad(each.added_bytes - self._seen_bytes.get(each, 0), garbage_bytes)
-            for each, garbage_bytes in zip(
-                self._storage.directories, self._collector.reclaimable_bytes(), strict=True
-            )
+            DirectoryLoad(each.added_bytes - self._seen_bytes.get(each, 0), garbage)
+            for each, garbage in zip(self._storage.directories, self._collector.reclaimable(), strict=True)
         ]
         return capacity_of(
             self._settings,

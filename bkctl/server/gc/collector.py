@@ -44,10 +44,11 @@ from bkctl.server.gc.outlook import Circumstances, Outlook, outlook_of
 from bkctl.server.gc.planner import MAJOR, MINOR
 from bkctl.server.gc.policy import CompactionType, GcPolicy
 from bkctl.server.gc.pressure import Disk, disks_by_path
+from bkctl.server.gc.reclaimable import Reclaimable, predict_reclaimable
 from bkctl.server.gc.remedy import describe_remedy
 from bkctl.server.gc.schedule import Schedule, now_s
 from bkctl.server.gc.searches import Scope, SearchBackoff, Searches
-from bkctl.server.gc.space import DirectorySpace, disk_uses, reclaimable_bytes
+from bkctl.server.gc.space import DirectorySpace, disk_uses
 from bkctl.server.gc.status import GcCounters, GcPhase, GcStatus
 from bkctl.server.gc.survey import Survey
 from bkctl.server.gc.sweeper import Shared
@@ -130,7 +131,7 @@ class GarbageCollector:
         self._copy_polls, self._poll_copies_at_s = Job(spawn, self._poll_copies), -math.inf
         self._reports: Sequence[DirectoryReport] = ()
         self._disks: Mapping[str, Disk] = {}
-        self._reclaimable: Sequence[int] | None = None
+        self._reclaimable: Sequence[Reclaimable] | None = None
         self._changed = asyncio.Event()  # the next collection may be due earlier
         self._search_took_s = 0.0
         self._added_bytes = 0  # at the last search
@@ -202,12 +203,12 @@ class GarbageCollector:
         """The rate at which the slowest directory copies entries."""
         return min((worker.copy_rate.bytes_per_s for worker in self._online_workers), default=math.inf)
 
-    def reclaimable_bytes(self) -> Sequence[int]:
+    def reclaimable(self) -> Sequence[Reclaimable]:
         """Return the garbage that each directory frees by itself. It is summed once for each disk check."""
         if self._reclaimable is None:
             known = ((worker.state, worker.sweeper.survey) for worker in self._workers)
             self._reclaimable = [
-                reclaimable_bytes(self.policy, state, survey) if state and survey else 0
+                predict_reclaimable(self.policy, state, survey) if state and survey else Reclaimable()
                 for state, survey in known
             ]
         return self._reclaimable

@@ -77,6 +77,7 @@ class GcPolicy:
     journal_bytes_max: int
     journal_preallocate_bytes: int
     usage_max: float
+    client_reserve_ratio: float
     usage_warn: float
     unflushed_bytes: int
     margin_bytes: int
@@ -130,6 +131,7 @@ class GcPolicy:
             journal_bytes_max=s.journal_size_mib_max * MIB,
             journal_preallocate_bytes=s.journal_preallocate_mib * MIB,
             usage_max=s.disk_usage_max,
+            client_reserve_ratio=s.client_reserve_ratio,
             usage_warn=s.disk_usage_warn,
             unflushed_bytes=cache_bytes,
             margin_bytes=_MARGIN_BYTES if s.entry_log_room_bytes < 0 else s.entry_log_room_bytes,

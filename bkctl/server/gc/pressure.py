@@ -32,6 +32,7 @@ class Disk:
         log_bytes: The size at which its entry logs are rolled.
         journal_bytes: The size at which its journal files are rolled.
         working_bytes: The space for entries that are briefly stored twice, by a compaction or by a flush.
+        client_bytes: The space above the floor that copies of replicas leave to clients.
     """
 
     total_bytes: int
@@ -42,6 +43,7 @@ class Disk:
     log_bytes: int
     journal_bytes: int
     working_bytes: int = 0
+    client_bytes: int = 0
 
     @property
     def usage(self) -> float:
@@ -101,6 +103,11 @@ def _disk(policy: GcPolicy, reports: Sequence[DirectoryReport]) -> Disk:
         min(policy.journal_bytes_max, file_bytes),
     )
     burst_bytes = max(log_bytes, policy.unflushed_bytes)  # of a compaction or a flush
+    working_bytes = ledgers * burst_bytes + (journals * journal_bytes if ledgers else 0)
+    # If the reserves take most of a disk, a share of its size would leave nothing for copies.
+    client_bytes = policy.client_reserve_ratio * min(total_bytes, 2 * max(1, total_bytes - floor_bytes))
+    if journals and client_bytes:  # until a checkpoint ends, its entries are stored twice
+        client_bytes = max(client_bytes, working_bytes)
     return Disk(
         total_bytes,
         min(report.usable_bytes for report in reports),
@@ -109,5 +116,6 @@ def _disk(policy: GcPolicy, reports: Sequence[DirectoryReport]) -> Disk:
         ledger_directories=ledgers,
         log_bytes=log_bytes,
         journal_bytes=journal_bytes,
-        working_bytes=ledgers * burst_bytes + (journals * journal_bytes if ledgers else 0),
+        working_bytes=working_bytes,
+        client_bytes=int(client_bytes),
     )

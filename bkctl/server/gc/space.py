@@ -3,19 +3,16 @@
 import os
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from pathlib import Path
 
 from bkctl.formats.disk_parts import DiskUse
 from bkctl.formats.entry_log import file_name
 from bkctl.server.disk_monitor import DirectoryReport, DirectoryRole
-from bkctl.server.gc import planner
 from bkctl.server.gc.outlook import Outlook
-from bkctl.server.gc.policy import CompactionType, GcPolicy
 from bkctl.server.gc.pressure import Disk, file_systems
 from bkctl.server.gc.survey import Survey
 from bkctl.server.own_files import measure_files
-from bkctl.storage.gc import ranking
 from bkctl.storage.index import ENTRY_LOG_METADATA_NAME, LEDGERS_NAME, LOCATIONS_NAME
 
 _UNFINISHED = ".compacting"
@@ -77,15 +74,6 @@ def _bytes_below(directory: Path) -> int:
     with suppress(OSError):
         return sum(measure_files(str(directory)).values())
     return 0
-
-
-def reclaimable_bytes(policy: GcPolicy, state: planner.DirectoryState, survey: Survey) -> int:
-    """Return the garbage that compactions free without a request, at the latest when the disk is full."""
-    full = replace(state.disk, is_full=True)
-    kinds = [kind for kind in CompactionType if planner.may_run(policy, state, kind)]
-    ratio = max((planner.ratio_of(policy, kind, full) for kind in kinds), default=0)
-    closed_bytes = sum(each.usage.garbage_bytes for each in ranking.below(survey.ranked, ratio))
-    return closed_bytes + sum(usage.garbage_bytes for usage in survey.open_logs if usage.ratio < ratio)
 
 
 def disk_uses(

@@ -101,6 +101,13 @@ MUTANTS = [
         "abandoned parts",
         300,
     ),
+    Mutant(
+        "C13",
+        "copies count on garbage that only a full disk frees",
+        lambda: edited(capacity, "_room", ("each.copy_bytes", "each.client_bytes")),
+        "killed workers",
+        300,
+    ),
 ]
 
 

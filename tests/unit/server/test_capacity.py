@@ -14,6 +14,7 @@ from bkctl.formats import request_v3 as v3
 from bkctl.formats.disk_parts import Capacity, estimate_capacity
 from bkctl.formats.pb import wire_pb2 as pb
 from bkctl.formats.result_code import ResultCode
+from bkctl.server.gc.reclaimable import Reclaimable
 from bkctl.wire.client_connection_v3 import ClientConnectionV3
 from tests.support.disk_layouts import generate_layout
 from tests.support.embedded_bookie import OWN_DISK, Wire, add
@@ -134,8 +135,12 @@ async def test_an_add_counts_at_once_and_only_once(tmp_path: Path) -> None:
             assert mib(w.server.capacity().usable_bytes) == [92]
 
 
-async def test_garbage_is_promised_only_while_compactions_may_run(tmp_path: Path) -> None:
-    async with bookie_on(tmp_path, 0) as w:
+@pytest.mark.parametrize(("reserve", "for_copies"), [("0", len(PAYLOAD)), ("0.05", 0)])
+async def test_garbage_is_promised_only_while_compactions_may_run(
+    tmp_path: Path, reserve, for_copies
+) -> None:
+    """So little garbage is compacted only beyond the default limit for copies."""
+    async with bookie_on(tmp_path, 0, **{"bkctl.clientReserveRatio": reserve}) as w:
         kept, deleted = [await w.create(described([ME])) for _ in range(2)]
         for entry_id in range(3):
             await w.wire.ask(add(kept, entry_id, PAYLOAD))
@@ -146,7 +151,7 @@ async def test_garbage_is_promised_only_while_compactions_may_run(tmp_path: Path
         await asyncio.sleep(1)
         capacity = await reported(w)
         figures = [capacity.garbage_bytes, capacity.reclaimable_bytes, capacity.reclaimable_copy_bytes]
-        assert figures == pytest.approx([len(PAYLOAD)] * 3, rel=0.01)
+        assert figures == pytest.approx([len(PAYLOAD), len(PAYLOAD), for_copies], rel=0.01)
         w.server.collector.pause()
         await asyncio.sleep(1)
         assert (await reported(w)).reclaimable_bytes == 0
@@ -157,7 +162,7 @@ async def test_garbage_helps_a_full_bookie_only_if_it_becomes_writable(
     tmp_path: Path, monkeypatch, low, expected_mib
 ) -> None:
     async with bookie_on(tmp_path, 96, diskUsageLwmThreshold=low) as w:
-        monkeypatch.setattr(w.server.collector, "reclaimable_bytes", lambda: [10 * MIB])
+        monkeypatch.setattr(w.server.collector, "reclaimable", lambda: [Reclaimable(10 * MIB)])
         capacity = await reported(w)
         assert mib(capacity.usable_bytes, capacity.reclaimable_bytes) == [0, expected_mib]
 

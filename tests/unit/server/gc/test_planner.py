@@ -15,6 +15,8 @@ from bkctl.server.gc import planner
 from bkctl.server.gc.planner import MAJOR, MINOR, Goal, Request
 from bkctl.server.gc.policy import GcPolicy, fixed_keys
 from bkctl.server.gc.pressure import disks_by_path
+from bkctl.server.gc.reclaimable import predict_reclaimable
+from bkctl.server.gc.survey import Survey
 from bkctl.storage.gc import ranking
 from bkctl.storage.gc.log_usage import LogUsage
 from bkctl.storage.gc.steps import Copied
@@ -240,3 +242,33 @@ def test_a_late_disk_check_ends_the_faster_rate_of_adds():
     disk = disk_of(0.9, 2 * GIB)
     rates = [planner.add_rate_max(DEFAULT, disk, 1e9, is_freeing=True, unchecked_bytes=n) for n in (0, GIB)]
     assert rates == [4 * (disk.headroom_bytes - MIB), disk.headroom_bytes]
+
+
+COPY_SETTINGS = [
+    {},
+    {"bkctl.clientReserveRatio": "0"},
+    {"bkctl.clientReserveRatio": "0.1"},
+    {"bkctl.clientReserveRatio": "0.2"},
+    {"majorCompactionThreshold": "0.5"},
+    {"majorCompactionInterval": "86400", "minorCompactionInterval": "3600"},
+]
+
+
+@pytest.mark.parametrize("seed", range(24))
+def test_compactions_at_the_limit_for_copies_free_the_promised_garbage(seed):
+    chance, policy = random.Random(seed), policy_of(**COPY_SETTINGS[seed % len(COPY_SETTINGS)])
+    disk = disk_of(chance.uniform(0.5, 0.9), policy=policy)
+    logs = {n: LogUsage(disk.log_bytes, chance.randrange(1, disk.log_bytes)) for n in range(100)}
+    state = planner.DirectoryState(disk, disk, JUST_RUN, since_deletion_s=chance.choice((0, 100)))
+    promised = predict_reclaimable(policy, state, Survey(ranked=ranking.rank(logs)))
+
+    state = replace(state, disk=replace(disk, usable_bytes=disk.floor_bytes + disk.client_bytes))
+    freed_bytes = 0
+    while True:
+        garbage_bytes = sum(usage.garbage_bytes for usage in logs.values())
+        goal = planner.choose_goal(policy, replace(state, garbage_bytes=garbage_bytes))
+        sources = goal and planner.choose_sources(policy, state.disk, ranking.rank(logs), goal.ratio)
+        if not sources:
+            break
+        freed_bytes += sum(logs.pop(log_id).garbage_bytes for log_id in sources)
+    assert 0.85 * freed_bytes <= promised.copy_bytes <= freed_bytes <= promised.client_bytes
