@@ -88,9 +88,9 @@ class DirectoryIo:
         """Return the size of the next sequential read or write (any thread)."""
         return self._scheduler.turn_bytes(time.monotonic())
 
-    def has_spare_cpu(self) -> bool:
-        """Return whether the CPU limits background work, and no adds compete for it (any thread)."""
-        return self.model.is_fast and not self._scheduler.delays_adds(time.monotonic())
+    def may_hurry(self) -> bool:
+        """Return whether a compaction may use more CPU time at once; see `Scheduler` (any thread)."""
+        return self._scheduler.may_hurry(time.monotonic())
 
     def read_bytes(self, kind: IoClass) -> int:
         """Return the size of the next batch of reads (any thread)."""

@@ -66,6 +66,7 @@ _BACKGROUND = IoClass.COMPACTION, IoClass.SCRUB
 _TOTAL_SHARE_MAX, _SHARED_TOTAL_SHARE_MAX = 1 / 3, 1 / 5  # with a journal, adds use the device twice
 _DEBT_WAITS_MAX = 3  # a turn that has met a pause is charged only this many of the longest waits
 _URGENT_PRESSURE = 0.75  # from here on, adds will soon wait for the compaction
+_URGENT_STEP_BYTES = 4 * FAST_STEP_BYTES
 _ANTICIPATION_S = 0.05  # a client sends its next read within this time
 _ADDS_ACTIVE_S = 0.5
 _HUNG_S = 5.0  # turns that have made no progress for so long no longer hold other classes
@@ -251,6 +252,10 @@ class Scheduler:
             self._seen_bytes, self._added_s = added_bytes, now_s
         return (self.shares_journal or self.model.is_fast) and now_s - self._added_s < _ADDS_ACTIVE_S
 
+    def may_hurry(self, now_s: float) -> bool:
+        """Return whether a compaction may use more CPU time at once: it delays no adds, or they need it."""
+        return self._pressure == 1 or not self.delays_adds(now_s)
+
     def delays_journal(self, now_s: float) -> bool:
         """Return whether the syncs of adds may have to wait for work on this device."""
         return self.shares_journal and self.delays_adds(now_s)
@@ -293,6 +298,10 @@ class Scheduler:
     def turn_bytes(self, now_s: float) -> int:
         """Return the size of a background step, which is also small if it competes with adds for the CPU."""
         size_bytes = self.step_bytes(now_s)
+        if self.model.is_fast and self._pressure == 1:  # adds would wait longer for space than for a step
+            return int(
+                max(size_bytes, min(_URGENT_STEP_BYTES, self._observed_bytes_max, self._step_bytes_max))
+            )
         return (
             min(size_bytes, FAST_STEP_BYTES) if self.model.is_fast and self.delays_adds(now_s) else size_bytes
         )

@@ -156,7 +156,7 @@ class Compactor:
     def _sort_bytes(self, ledgers: int) -> int:
         """Return the size of the sort buffer. Large steps on a fast device save its two copies."""
         io = self._storage.io
-        if io.has_spare_cpu() and self._step_bytes() > BATCH_BYTES:
+        if io.model.is_fast and io.may_hurry() and self._step_bytes() > BATCH_BYTES:
             return 0
         return sort_bytes(io.model, ledgers, self._limits.sort_bytes_max)
 
@@ -335,7 +335,7 @@ class Compactor:
                 return self._mark_corrupt(source, str(exc), done)
             if lookup is None:
                 break
-            records, locations = lookup[0], lookup[1].result()
+            records, locations = lookup[0], lookup[1]()
             ids, unrepaired = (records.ledger_ids, records.entry_ids), self._storage.corruption.unrepaired
             if unrepaired and not unrepaired.keys().isdisjoint(entry_keys(*ids)):
                 return self._mark_corrupt(source, "it has entries that must be repaired first", done)
@@ -443,7 +443,8 @@ class Compactor:
 
         def move(first: Placed, waited_s: float) -> None:
             end_s = time.monotonic() + min(_MOVE_SHARE * waited_s, _MOVE_S_MAX)
-            spare_entries = self._step_bytes() // ENTRY_COST_BYTES if storage.io.has_spare_cpu() else 0
+            hurries = storage.io.model.is_fast and storage.io.may_hurry()
+            spare_entries = self._step_bytes() // ENTRY_COST_BYTES if hurries else 0
             for ledger_ids, entry_ids, positions in chain([first], batches):
                 storage.move_entries(ledger_ids, entry_ids, log_id << 32 | positions, source_ids, changes)
                 if self._unsynced_moves.add(_MOVED_ENTRY_BYTES * len(positions)):

@@ -1,8 +1,8 @@
 """Looks up the records of a closed log in the index, with one lookup for all records of a deleted ledger."""
 
 from collections import deque
-from collections.abc import Iterator
-from concurrent.futures import Future
+from collections.abc import Callable, Iterator
+from functools import partial
 
 import numpy as np
 from numpy.typing import NDArray
@@ -16,7 +16,7 @@ from bkctl.storage.index.keys import NOT_INDEXED
 _PROBED_ENTRIES_MIN = 8  # per batch; fewer are cheaper to look up together with other ledgers
 _LOOKUPS_AHEAD = 2  # one runs while the other is in transit
 
-Lookup = tuple[Records, Future[NDArray[np.int64]]]
+Lookup = tuple[Records, Callable[[], NDArray[np.int64]]]
 
 
 def find_superseded(storage: DirectoryStorage, log_id: int, records: Records) -> dict[int, int]:
@@ -36,14 +36,16 @@ class SourceLocator:
         self._is_absent: dict[int, bool] = {}
 
     def look_ahead(self, batches: Iterator[Records]) -> Iterator[Lookup]:
-        """Yield each batch with the future of `locate`. Raises only the errors of `batches`.
+        """Yield each batch with a call for its result of `locate`. Raises only the errors of `batches`.
 
-        On a fast device that no adds need, the index process works on the next batches meanwhile.
+        Unless that would delay adds, the index process works on the next batches meanwhile.
         """
         pending, io = deque[Lookup](), self._storage.io
         for records in batches:
-            pending.append((records, self._storage.read_pool.submit(self.locate, records)))
-            while len(pending) > (_LOOKUPS_AHEAD if io.has_spare_cpu() and len(records) > 1 else 0):
+            locate = partial(self.locate, records)
+            is_ahead = io.may_hurry() and len(records) > 1  # a single entry may be very large
+            pending.append((records, self._storage.read_pool.submit(locate).result if is_ahead else locate))
+            while len(pending) > (_LOOKUPS_AHEAD if is_ahead else 0):
                 yield pending.popleft()
         yield from pending
 

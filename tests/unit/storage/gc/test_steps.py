@@ -101,7 +101,7 @@ def test_a_log_without_a_map_is_scanned_in_steps(tmp_path):
 def test_after_a_long_wait_for_the_storage_thread_more_entries_are_moved_at_once(tmp_path):
     def storage_calls(waited_s, *, is_idle=False):
         disk, _ = scattered(tmp_path / f"{waited_s}-{is_idle}", 20, flushes=60)
-        disk.directory.io.has_spare_cpu = lambda: is_idle
+        disk.directory.io.may_hurry = lambda: is_idle
         submit, now_s, calls = disk.directory.thread.submit, 0, 0
 
         def submit_behind_a_flush(call):
