@@ -326,7 +326,7 @@ class Compactor:
     def _copy_live_entries(self, source: int, copier: Copier, done: CompactionResult) -> Steps[bool]:
         """Copy the live entries of a source. Return False if it must be kept."""
         path = self._directory / fmt.file_name(source)
-        lookups = SourceLocator(self._storage).look_ahead(_batches_of(self._fs, path))
+        lookups = SourceLocator(self._storage).look_ahead(_batches_of(self._fs, path), self._step_bytes)
         check, unindexed = SourceCheck(source), set[int]()
         while True:
             try:

@@ -10,7 +10,7 @@ from numpy.typing import NDArray
 from bkctl.errors import CorruptDataError
 from bkctl.formats.index import entry_key_range
 from bkctl.storage.directory_storage import DirectoryStorage
-from bkctl.storage.gc.records import Records
+from bkctl.storage.gc.records import BATCH_BYTES, Records
 from bkctl.storage.index.keys import NOT_INDEXED
 
 _PROBED_ENTRIES_MIN = 8  # per batch; fewer are cheaper to look up together with other ledgers
@@ -35,15 +35,16 @@ class SourceLocator:
         self._storage = storage
         self._is_absent: dict[int, bool] = {}
 
-    def look_ahead(self, batches: Iterator[Records]) -> Iterator[Lookup]:
+    def look_ahead(self, batches: Iterator[Records], step_bytes: Callable[[], int]) -> Iterator[Lookup]:
         """Yield each batch with a call for its result of `locate`. Raises only the errors of `batches`.
 
-        Unless that would delay adds, the index process works on the next batches meanwhile.
+        If adds and the size of a step allow it, the index process works on the next batches meanwhile.
         """
         pending, io = deque[Lookup](), self._storage.io
         for records in batches:
             locate = partial(self.locate, records)
-            is_ahead = io.may_hurry() and len(records) > 1  # a single entry may be very large
+            fits = step_bytes() > _LOOKUPS_AHEAD * BATCH_BYTES
+            is_ahead = fits and io.may_hurry() and len(records) > 1  # a single entry may be very large
             pending.append((records, self._storage.read_pool.submit(locate).result if is_ahead else locate))
             while len(pending) > (_LOOKUPS_AHEAD if is_ahead else 0):
                 yield pending.popleft()

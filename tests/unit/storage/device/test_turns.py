@@ -70,3 +70,10 @@ def test_the_directories_of_one_device_share_a_scheduler(tmp_path):
     assert devices.scheduler_of(first) is devices.scheduler_of(second)
     assert devices.scheduler_of(first).shares_journal
     assert not Devices().scheduler_of(first).shares_journal
+
+
+@pytest.mark.parametrize(("pressure", "expected"), [(0.9, (False, 1 << 20)), (1, (True, 4 << 20))])
+def test_a_compaction_beside_adds_hurries_only_at_full_pressure(pressure, expected):
+    scheduler = Scheduler(shares_journal=True, added_bytes=lambda: 1)
+    DirectoryIo(scheduler, lambda: 0).set_pressure(pressure)
+    assert (scheduler.may_hurry(0), scheduler.turn_bytes(0)) == expected
