@@ -226,7 +226,9 @@ class Scheduler:
         """Return whether something more important than this class needs the device."""
         if self._is_flush_late(now_s):
             return True
-        if kind in _BACKGROUND and self._serves_clients(now_s):
+        # At full pressure, adds wait for the compaction, so its debt to a late flush ends with that flush.
+        is_awaited = kind is IoClass.COMPACTION and self._pressure == 1
+        if kind in _BACKGROUND and not is_awaited and self._serves_clients(now_s):
             return True
         return any(self.classes[each].is_active(now_s) for each in self._superiors(kind))
 

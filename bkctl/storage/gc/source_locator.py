@@ -15,6 +15,7 @@ from bkctl.storage.index.keys import NOT_INDEXED
 
 _PROBED_ENTRIES_MIN = 8  # per batch; fewer are cheaper to look up together with other ledgers
 _LOOKUPS_AHEAD = 2  # one runs while the other is in transit
+_AHEAD_ENTRIES_MIN = 512  # per batch; for fewer, the switches between threads cost more than the lookup
 
 Lookup = tuple[Records, Callable[[], NDArray[np.int64]]]
 
@@ -44,7 +45,7 @@ class SourceLocator:
         for records in batches:
             locate = partial(self.locate, records)
             fits = step_bytes() > _LOOKUPS_AHEAD * BATCH_BYTES
-            is_ahead = fits and io.may_hurry() and len(records) > 1  # a single entry may be very large
+            is_ahead = fits and io.may_hurry() and len(records) >= _AHEAD_ENTRIES_MIN
             pending.append((records, self._storage.read_pool.submit(locate).result if is_ahead else locate))
             while len(pending) > (_LOOKUPS_AHEAD if is_ahead else 0):
                 yield pending.popleft()

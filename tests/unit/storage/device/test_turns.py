@@ -6,7 +6,7 @@ import pytest
 
 from bkctl.storage.device.devices import Devices
 from bkctl.storage.device.directory_io import DirectoryIo
-from bkctl.storage.device.scheduler import RESERVATIONS, IoClass, Scheduler
+from bkctl.storage.device.scheduler import RESERVATIONS, DirectoryNeeds, IoClass, Scheduler
 from bkctl.storage.device.turns import take_turn
 
 TURNS_MAX = RESERVATIONS[IoClass.READ].turns_max
@@ -77,3 +77,16 @@ def test_a_compaction_beside_adds_hurries_only_at_full_pressure(pressure, expect
     scheduler = Scheduler(shares_journal=True, added_bytes=lambda: 1)
     DirectoryIo(scheduler, lambda: 0).set_pressure(pressure)
     assert (scheduler.may_hurry(0), scheduler.turn_bytes(0)) == expected
+
+
+@pytest.mark.parametrize(("pressure", "is_held"), [(0.9, True), (1, False)])
+def test_at_full_pressure_a_compaction_is_held_only_while_a_flush_is_late(pressure, is_held):
+    scheduler, needs = Scheduler(shares_journal=True, added_bytes=lambda: 1), DirectoryNeeds(lambda: 2)
+    needs.pressure, needs.flush_began_s = pressure, 0
+    scheduler.directories.append(needs)
+    compactions = scheduler.classes[IoClass.COMPACTION]
+    scheduler.begin(compactions, 1)
+    scheduler.end(compactions, 1, 1.1)
+    assert scheduler.is_held(compactions, 1.2)
+    needs.due_ratio = lambda: 0
+    assert scheduler.is_held(compactions, 1.2) is is_held
