@@ -42,6 +42,7 @@ from tests.support.zookeeper_server import ZooKeeperServer
 MIB = 1 << 20
 PERCENTS = 50, 60, 65, 70, 75, 80, 85
 _RATE_SHARE_MIN = 0.95
+_ABORTED_RATE_SHARE = 0.4  # a faster run is completed for its figures, even if it is not sustained
 _POLL_S = 0.1
 
 APACHE_DEFAULTS: dict[str, object] = {"journalMaxBackups": 5, "httpServerEnabled": "false"}
@@ -86,12 +87,12 @@ class Step:
     p99_ms: float
 
     def row(self, contender: str) -> str:
-        if self.failure:
+        if not self.written:
             return (
                 f"| {contender} | {self.percent} % | {self.failure} after {self.added_mib:,.0f} MiB | | | |"
             )
         figures = f"{self.rewritten:.2f} | {self.written:.2f} | {self.p99_ms:.1f} ms"
-        return f"| {contender} | {self.percent} % | sustained | {figures} |"
+        return f"| {contender} | {self.percent} % | {self.failure or 'sustained'} | {figures} |"
 
 
 @contextlib.contextmanager
@@ -155,7 +156,7 @@ async def carry(
     total_mib, log_bytes = options.volumes * options.volume_mib, dict[str, int]()
     try:
         async with (
-            asyncio.timeout(total_mib / options.mib_per_s / _RATE_SHARE_MIN),
+            asyncio.timeout(total_mib / options.mib_per_s / _ABORTED_RATE_SHARE),
             asyncio.TaskGroup() as tasks,
         ):
             watching = tasks.create_task(watch(client, home / "volume/ledgers/current", log_bytes))
@@ -173,17 +174,20 @@ async def carry(
 async def measure(uri: str, pid: int, home: Path, percent: int, options: argparse.Namespace) -> Step:
     async with await BookKeeper.connect(uri) as client:
         load = RetentionLoad(client, options.volume_mib * MIB, percent / 100, options.mib_per_s * MIB)
+        began_s = time.monotonic()
         try:
             log_bytes = await carry(client, load, home, options)
         except NotSustainedError as error:
             return Step(percent, str(error), load.written_bytes / MIB, 0, 0, 0)
+        mib_per_s = load.written_bytes / MIB / (time.monotonic() - began_s)
         processes = psutil.Process(pid), *index_processes(pid)
         written_bytes = sum(process.io_counters().write_chars for process in processes)
         assert await load.read_back() == load.live_bytes
     added_bytes = load.written_bytes
     rewritten = max(0.0, sum(log_bytes.values()) / added_bytes - 1)
     p99_ms = load.latency.percentile_ns(99) / 1e6
-    return Step(percent, "", added_bytes / MIB, rewritten, written_bytes / added_bytes, p99_ms)
+    failure = f"only {mib_per_s:.0f} MiB/s" if mib_per_s < _RATE_SHARE_MIN * options.mib_per_s else ""
+    return Step(percent, failure, added_bytes / MIB, rewritten, written_bytes / added_bytes, p99_ms)
 
 
 def search(contender: str, apache: Apache, store: str, directory: Path, options: argparse.Namespace) -> str:
