@@ -1,5 +1,7 @@
 """Known defects in the handling of space, each of which the simulation must detect."""
 
+from dataclasses import replace
+from pathlib import Path
 from unittest.mock import AsyncMock, patch
 
 from bkctl.autorecovery.worker import space_account
@@ -13,6 +15,7 @@ from bkctl.server import capacity
 from bkctl.server.gc.replica_check import ReplicaCheck
 from bkctl.storage.superseded import SupersededBytes
 from tests.sim.mutant import Mutant, edited, seeds_until_violation
+from tests.sim.operator.plans import Plan
 from tests.sim.space.plans import plan_of
 from tests.sim.space.runner import run
 
@@ -105,12 +108,16 @@ MUTANTS = [
         "C13",
         "copies count on garbage that only a full disk frees",
         lambda: edited(capacity, "_room", ("each.copy_bytes", "each.client_bytes")),
-        "killed workers",
-        300,
+        "scenario",  # generated plans rarely have such garbage
+        40,
     ),
 ]
 
 
 def seeds_needed(mutant: Mutant) -> int | None:
     """Return how many seeds it takes to break an invariant with this defect, or None if none does."""
+    if mutant.profile == "scenario":
+        (path,) = (Path(__file__).parent / "scenarios").glob(f"{mutant.name}-*")
+        plan = Plan.parse(path.read_text())
+        return seeds_until_violation(mutant, lambda seed: run(replace(plan, seed=seed)))
     return seeds_until_violation(mutant, lambda seed: run(plan_of(seed, mutant.profile)))
