@@ -46,7 +46,8 @@ def test_the_part_of_an_interrupted_copy_survives_the_loss_of_its_source(tmp_pat
         journal = b"".join(path.read_bytes() for path in spare.directory.rglob("*.txn"))
         saved = re.search(rb"<entry (\d+)>", journal)[1].decode()
         cluster.stop(source)
-        cluster.run("ledger", "accept-loss", "7", "--lost-bookie", source, "--confirm", "7")
+        (loss,) = cluster.items("ledger", "accept-loss", "7", "--lost-bookie", source, "--confirm", "7")
+        assert 0 < loss["lost_entries"] <= len(lines) - 20
         assert cluster.run("ledger", "read", f"7:{saved}-{saved}", "--raw") == lines[int(saved)]
 
 
