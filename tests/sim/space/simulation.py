@@ -1,6 +1,7 @@
 """Runs a plan on finite disks. It then checks that what fits is repaired, and that the space returns."""
 
 import asyncio
+import errno
 from collections import deque
 from collections.abc import Callable
 from functools import partial
@@ -11,6 +12,7 @@ from bkctl.autorecovery.service import run_autorecovery
 from bkctl.client.bookkeeper import BookKeeper
 from bkctl.config.bookie import BookieSettings
 from bkctl.operations import BookKeeperAdmin
+from bkctl.storage.fs import suppress_errno
 from bkctl.types import BookieId
 from tests.sim.operator.oracle import Ledger
 from tests.sim.operator.plans import Plan, Step
@@ -147,7 +149,8 @@ class SpaceSimulation(Simulation):
         """Run `gc run --force` on each bookie, in place of a day's wait for the scheduled collections."""
 
         async def collect(bookie: FiniteBookie) -> None:
-            await bookie.server.flush()
+            with suppress_errno({errno.ENOSPC}):  # clients can fill so small a disk between two checks
+                await bookie.server.flush()
             await bookie.server.collector.run_next(force=True)
 
         for bookie in self.bookies:
