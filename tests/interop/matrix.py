@@ -36,7 +36,7 @@ FEATURES = {
         "test_reused_address": "Recovery while a bookie's address leads to another bookie",
         "test_placement": "Placement policies accept and reject the same ensembles",
         "test_removals": "Recovery and decommissioning of the other kind of bookie",
-        "test_over_replication": "Deletion of a replica after verification against an Apache bookie",
+        "test_over_replication": "Continued moves to an Apache bookie, and deletion of the moved replica",
     },
     "Autorecovery": {
         "test_autorecovery": "Apache AutoRecovery with bkctl bookies",

@@ -103,7 +103,7 @@ def test_one_snapshot_of_an_empty_cluster(bkctl: Bkctl, uri: str) -> None:
     assert abs(found["taken_ms"] - found["membership"]["read_ms"]) < 60_000
     assert set(found) == {
         *GOLDEN, "time", "taken_ms", "identity", "membership", "counts", "page", "replication", "streams",
-        "store", "busiest",
+        "store", "busiest", "space_forecast",
     }  # fmt: skip
 
 
