@@ -131,8 +131,10 @@ def _resolve_target(
             if bookie_id in (None, own) and where is None and loaded.port:
                 where = _own_address(loaded)
         except BookieStartError as error:
-            raise BadInputError(str(error)) from error
-        bookie_id = bookie_id or own
+            if bookie_id is None:  # a named bookie has a registered address
+                raise BadInputError(str(error)) from error
+        else:
+            bookie_id = bookie_id or own
     if bookie_id is None and where is None:
         raise BadInputError("which bookie? name it, or give -c FILE for this machine's bookie")
     if write:
