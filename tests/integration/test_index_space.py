@@ -48,6 +48,13 @@ def is_writable(server):
     return all(report.accepts_adds for report in server.mode.policy.reports)
 
 
+def fill_volume(volume, server):
+    """Leave 20 MiB free, and return whether the bookie is full. RocksDB may still be freeing files."""
+    with (volume / "foreign").open("ab") as foreign:
+        foreign.write(bytes(max(0, shutil.disk_usage(volume).free - 20 * MIB)))
+    return not is_writable(server)
+
+
 def locations_in(log_id):
     return log_id << 32 | np.random.default_rng(log_id).integers(2000, 1 << 30, len(ENTRY_IDS))
 
@@ -80,8 +87,7 @@ async def test_an_index_shrinks_after_deletions(volume, is_full):
         directory = await fill(server)
         before = index_bytes(volume)
         if is_full:  # less than a copy of the tables and a new write-ahead log remain
-            (volume / "foreign").write_bytes(bytes(shutil.disk_usage(volume).free - 20 * MIB))
-            await eventually_async(lambda: not is_writable(server), "the index directory is full")
+            await eventually_async(lambda: fill_volume(volume, server), "the index directory is full")
         await delete_all_but_one(server, directory)
         await assert_shrinks(volume, directory, before / 4)
         await eventually_async(lambda: is_writable(server), "the index directory accepts adds")
