@@ -1,5 +1,6 @@
 """The indexes shrink without an operator or further adds, on real RocksDB and a small index volume."""
 
+import asyncio
 import shutil
 from pathlib import Path
 
@@ -97,7 +98,8 @@ async def test_an_index_shrinks_after_a_restart_unless_the_operator_has_disabled
     store = MemoryStore()
     async with bookie(volume, metadata=store, entryLocationCompactionInterval="-1") as server:
         await delete_all_but_one(server, await fill(server))
-        await server.index_compaction.run()  # returns at once
+        await asyncio.sleep(0.25)  # the timers of several checks fire before this one
+        assert (server.index_compaction.count, server.index_compaction.in_progress) == (0, set())
         before = index_bytes(volume)
     async with bookie(volume, metadata=store) as server:
         await assert_shrinks(volume, server.storage.directories[0], before / 4)
