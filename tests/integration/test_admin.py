@@ -9,6 +9,7 @@ from unittest.mock import ANY
 
 import pytest
 
+from bkctl.formats.disk_parts import PARTS
 from tests.support.bookie_process import bkctl
 from tests.support.cluster import Cluster
 from tests.support.polling import eventually
@@ -19,6 +20,7 @@ TIME = re.compile(r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{3}Z")
 ONCE = ["gcWaitTime=600000"]  # only explicitly requested garbage collections run
 
 GC_STATUS = {
+    **{f"disk_{part}_bytes": ANY for part in PARTS},
     "bookie_id": "bookie-1",
     "phase": "idle",
     "compaction": None,
