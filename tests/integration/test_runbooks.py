@@ -223,6 +223,13 @@ def second_bookie(prod, operator):
 def larger_disk_as_expand_prints(prod, operator, old="1"):
     fill_the_only_bookie(prod, new_mib=256, old=old)
     try_to_expand(prod, operator)
+    foreign = prod.data / "2/ledgers/current/VERSION"
+    foreign.parent.mkdir(parents=True)
+    foreign.write_text("another bookie")
+    (move,) = (step.text for step in operator.remaining if "cp -a" in step.text)
+    with closing(operator.enter(move, ())) as refused:
+        assert (refused.wait(), foreign.read_text()) == (1, "another bookie")
+    shutil.rmtree(foreign.parent)
     operator.run("cp -a")
     operator.remaining.clear()  # the other way
     prod.cluster.start("b1")

@@ -49,7 +49,9 @@ def _move(old: str, new: str) -> Iterator[str]:
     yield f"To gain {format_bytes(gain_bytes)}, move {old} to the new disk, as root:"
     # A running bookie holds this lock, and a copy of its files would be inconsistent.
     lock = ["flock", "--verbose", "-n", f"{old}/{CURRENT}"]
-    copy = ["mkdir", "-p", new], [*lock, "cp", "-a", f"{old}/.", new], ["sync", "-f", new]
+    # The second mkdir fails if the copy would overwrite the files of another bookie.
+    create = ["mkdir", "-p", new], [*lock, "mkdir", f"{new}/{CURRENT}"]
+    copy = *create, [*lock, "cp", "-a", f"{old}/.", new], ["sync", "-f", new]
     if old in mounted_points():
         yield _command(*copy, ["umount", old], ["mount", "--bind", new, old])
         yield f"Replace the old mount in /etc/fstab with '{new} {old} none bind', and start the bookie."
