@@ -1,0 +1,297 @@
+"""The one way in which writers, readers, locks, namespaces and clients end.
+
+`Ending` runs the end of one object. `when_dropped` and `at_exit` start it for a program that does not.
+"""
+
+import asyncio
+import atexit
+import logging
+import os
+import sys
+import weakref
+from collections.abc import AsyncGenerator, Awaitable, Callable
+from contextlib import suppress
+from functools import partial
+
+from bkctl.errors import BkctlError, ClientClosedError
+from bkctl.runtime import running_time
+
+Step = Callable[[], Awaitable[object]]
+
+_RUSHED_S = 0.5  # the limit of each step once Ctrl-C has interrupted an end
+_ATTEMPTS = 3  # a step may meet SystemExit, and then the cancellation of all tasks
+_POLL_S = 0.1
+
+log = logging.getLogger(__name__)
+
+_rushed_loops: weakref.WeakSet[asyncio.AbstractEventLoop] = weakref.WeakSet()
+
+
+class Ending:
+    """Ends one object once, in a task that no cancellation interrupts, not even that of `asyncio.run`.
+
+    An end has two parts:
+
+    1. The optional `finish` is the orderly part, such as storing the pending entries. It has no time limit
+       while a caller waits for it. Without a caller, or after `hurry`, it has `limit_s`.
+    2. The `steps` always follow, in order, whatever became of the earlier ones. Each has `limit_s`, and its
+       errors are logged. A step must be repeatable, because it starts again if a shutdown cancels it.
+
+    `name` describes the object in messages. `limit_s` is None if all steps have their own limits.
+
+    Attributes:
+        error: The error of `finish`, or `ClientClosedError` if it was cut short.
+    """
+
+    def __init__(self, name: str, limit_s: float | None) -> None:
+        self.error: Exception | None = None
+        self._name = name
+        self._limit_s = limit_s
+        self._task: _EndingTask | None = None
+        self._work: asyncio.Task[object] | None = None  # runs `finish` or a step
+        self._timer: running_time.Timer | None = None
+        self._timer_s: float | None = None
+        self._waiters = 0
+        self._is_finishing = self._is_hurried = self._has_expired = False
+
+    @property
+    def started(self) -> bool:
+        return self._task is not None
+
+    @property
+    def done(self) -> bool:
+        return self._task is not None and self._task.done()
+
+    def start(self, *steps: Step, finish: Step | None = None) -> None:
+        """Start the end in the background, unless it has started."""
+        if self._task is None:
+            self._is_finishing = finish is not None
+            self._task = _EndingTask(self._end(finish, steps), name=f"end {self._name}")
+            _running[self] = self._task.get_loop()
+
+    async def wait(self) -> None:
+        """Wait for the end, which must have started. A cancelled caller leaves at once."""
+        assert self._task is not None
+        if self._task.done():
+            return
+        self._waiters += 1
+        self._set_limit()
+        try:
+            await asyncio.wait([self._task])
+        finally:
+            self._waiters -= 1
+            self._set_limit()
+
+    async def run(self, *steps: Step, finish: Step | None = None) -> None:
+        """Start the end and wait for it. A caller that passes `finish` receives `error`."""
+        self.start(*steps, finish=finish)
+        await self.wait()
+        if finish is not None and self.error is not None:
+            raise self.error
+
+    def hurry(self) -> None:
+        """Apply the time limit to `finish` although a caller waits. This may precede `start`."""
+        self._is_hurried = True
+        self._set_limit()
+
+    def interrupt(self) -> None:
+        """Cancel a `finish` that is in progress, and continue with the steps."""
+        if self._is_finishing:
+            self._is_finishing = False
+            self._expire()
+
+    async def _end(self, finish: Step | None, steps: tuple[Step, ...]) -> None:
+        try:
+            if finish is not None:
+                await self._finish(finish)
+            for step in steps:
+                await self._take(step)
+        finally:
+            _running.pop(self, None)
+
+    async def _finish(self, finish: Step) -> None:
+        error = await self._attempt(finish) if self._is_finishing else asyncio.CancelledError()
+        self._is_finishing = False
+        if error is None or isinstance(error, Exception):
+            self.error = error
+        else:
+            self.error = ClientClosedError(f"{self._name} was stopped before its close had finished")
+
+    async def _take(self, step: Step) -> None:
+        for _ in range(_ATTEMPTS):
+            error = await self._attempt(step)
+            if error is None:
+                return
+            if self._has_expired or isinstance(error, Exception):
+                break
+        is_defect = isinstance(error, Exception) and not isinstance(error, BkctlError)
+        reason = error if isinstance(error, Exception) else "no response in time"
+        log.warning("%s did not end cleanly: %s", self._name, reason, exc_info=error if is_defect else None)
+
+    async def _attempt(self, step: Step) -> BaseException | None:
+        """Run `step` in a task of its own, which can be cancelled, and return its error."""
+        self._work = work = asyncio.create_task(_call(step), name=f"end {self._name}")
+        self._has_expired = False
+        self._set_limit()
+        await asyncio.wait([work])
+        self._work = None
+        self._set_limit()
+        return asyncio.CancelledError() if work.cancelled() else work.exception()
+
+    def _current_limit_s(self) -> float | None:
+        if self._work is None or self._work.get_loop() is not asyncio._get_running_loop():
+            return None
+        if self._work.get_loop() in _rushed_loops:
+            return _RUSHED_S
+        return None if self._is_finishing and self._waiters and not self._is_hurried else self._limit_s
+
+    def _set_limit(self) -> None:
+        limit_s = self._current_limit_s()
+        if limit_s != self._timer_s:
+            if self._timer is not None:
+                self._timer.cancel()
+            self._timer = None if limit_s is None else running_time.Timer(limit_s, self._expire)
+            self._timer_s = limit_s
+
+    def _expire(self) -> None:
+        if self._work is not None:
+            self._has_expired = True
+            self._work.cancel()
+            self._timer_s = None  # the clean-up of the cancelled work is limited as well
+            self._set_limit()
+
+
+_running: dict[Ending, asyncio.AbstractEventLoop] = {}  # an event loop refers to its tasks only weakly
+
+
+async def _call(step: Step) -> None:
+    await step()
+
+
+class _EndingTask(asyncio.Task[None]):
+    """A task that only the shutdown of its event loop tries to cancel. The shutdown then waits for it."""
+
+    def cancel(self, msg: object = None) -> bool:
+        if isinstance(sys.exception(), KeyboardInterrupt):
+            self.get_loop().call_soon(rush)
+        return False
+
+
+def rush() -> None:
+    """Shorten all present and future ends on this event loop, because the user wants the program to exit."""
+    _rushed_loops.add(asyncio.get_running_loop())
+    for ending in _endings_of_this_loop():
+        ending._set_limit()
+
+
+def _endings_of_this_loop() -> list[Ending]:
+    loop = asyncio.get_running_loop()
+    return [ending for ending, owner in _running.copy().items() if owner is loop]
+
+
+# -- ends that the program does not ask for ----------------------------------------------------------
+
+
+def when_dropped(handle: object, callback: Callable[[], object]) -> Callable[[], object]:
+    """Call `callback` on this event loop once `handle` is garbage. Return a function that withdraws this.
+
+    `callback` must not refer to `handle`. A forked child never calls it.
+    """
+    finalizer = weakref.finalize(handle, _call_soon, os.getpid(), asyncio.get_running_loop(), callback)
+    finalizer.atexit = False
+    return finalizer.detach
+
+
+def _call_soon(pid: int, loop: asyncio.AbstractEventLoop, callback: Callable[[], object]) -> None:
+    if pid == os.getpid():
+        with suppress(RuntimeError):  # the loop is closed
+            loop.call_soon_threadsafe(callback)
+
+
+def at_exit(close: Step) -> Callable[[], object]:
+    """Await `close` when this event loop or the interpreter ends. Return a function that withdraws this.
+
+    The latest registration is served first. A forked child never serves those of its parent.
+    """
+    loop, key = asyncio.get_running_loop(), object()
+    if loop not in _exits:
+        for closed in [each for each in _exits.copy() if each.is_closed()]:
+            _exits.pop(closed, None)
+        _exits[loop] = _LoopExit(loop)
+    closes = _exits[loop].closes
+    closes[key] = close
+    return partial(closes.pop, key, None)
+
+
+class _LoopExit:
+    """Closes what is still open when an event loop ends.
+
+    asyncio has no hook for that, except that `asyncio.run` closes all unfinished asynchronous generators.
+    """
+
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        self.closes: dict[object, Step] = {}
+        self._loop = loop
+        self._hook = self._until_shutdown()
+        with suppress(StopIteration):
+            self._hook.asend(None).send(None)
+
+    async def _until_shutdown(self) -> AsyncGenerator[None, None]:
+        try:
+            yield
+        finally:
+            if asyncio._get_running_loop() is self._loop:
+                await self._close_all()
+                _exits.pop(self._loop, None)
+
+    async def _close_all(self) -> None:
+        while self.closes:
+            await self.closes.popitem()[1]()
+        for ending in _endings_of_this_loop():
+            ending.hurry()
+            await ending.wait()
+
+    def close_from_outside(self) -> None:
+        """Close everything, on the thread that runs the loop or else on this one. No thread is started."""
+        loop = self._loop
+        if not self.closes or loop.is_closed():
+            return
+        if not loop.is_running():
+            loop.run_until_complete(self._close_all())
+            return
+        closing = asyncio.run_coroutine_threadsafe(self._close_all(), loop)
+        while loop.is_running() and not closing.done():
+            with suppress(TimeoutError):
+                closing.result(_POLL_S)
+
+
+_exits: dict[asyncio.AbstractEventLoop, _LoopExit] = {}
+_inherited: list[_LoopExit] = []  # finalizing them would touch the sockets and files of the parent
+
+
+def _disown_after_fork() -> None:
+    _inherited.extend(_exits.values())
+    _exits.clear()
+
+
+class _InterpreterExit:
+    """Closes what is still open after the last `atexit` handler, since any handler may still use a client.
+
+    Python releases the handlers when it has called them all, and before it stops the daemon threads.
+    """
+
+    def __init__(self) -> None:
+        self._is_exiting = False
+
+    def __call__(self) -> None:
+        self._is_exiting = True
+
+    def __del__(self) -> None:
+        if self._is_exiting and not sys.is_finalizing():
+            with suppress(KeyboardInterrupt, SystemExit):
+                for each in reversed(_exits.copy().values()):
+                    each.close_from_outside()
+
+
+os.register_at_fork(after_in_child=_disown_after_fork)
+atexit.register(_InterpreterExit())
