@@ -22,7 +22,7 @@ from bkctl.cli.option_groups import expand_option_groups
 from bkctl.cli.options import END_OF_INHERITED, add_shared_options
 from bkctl.cli.summaries import SUMMARIES
 from bkctl.cli.traits import Function, traits_of
-from bkctl.cli.verbs import equivalents_of, resolve_alias, suggest
+from bkctl.cli.verbs import equivalents_of, remark_on, resolve_alias, suggest
 
 _MODULES = {  # by help panel
     "Clusters": {
@@ -103,6 +103,8 @@ class BkctlGroup(TyperGroup):
             ctx.exit()
         meant = " or ".join(f"'bkctl {line}'" for line in self._suggestions(ctx, name))
         hint = f"; did you mean {meant}?" if meant else ""
+        if remark := remark_on(" ".join((*self.path, name))):
+            hint = f"; {remark}{hint}"
         raise click.UsageError(f"no such command '{ctx.command_path} {name}'{hint}", ctx=ctx)
 
     def _suggestions(self, ctx: click.Context, name: str) -> Sequence[str]:

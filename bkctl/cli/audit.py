@@ -101,9 +101,12 @@ async def announce_if_long() -> None:
 
 
 async def _finish(record: "OperationRecord", failure: BaseException | None) -> None:
+    from bkctl.formats.events import NOT_FOUND
+
     if failure is None or isinstance(failure, click.exceptions.Exit):
         code = 0 if failure is None else int(failure.exit_code)
-        await record.finish(_RESULTS.get(code, "failed"), f"exit code {code}" if code else "")
+        detail = NOT_FOUND if code == ExitCode.NOT_FOUND else f"exit code {code}"
+        await record.finish(_RESULTS.get(code, "failed"), detail if code else "")
     else:
         await record.fail(failure)
 

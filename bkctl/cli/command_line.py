@@ -117,7 +117,8 @@ def _usage_message(error: click.ClickException) -> str:
         message = error.format_message().rstrip(".")
         message = message[:1].lower() + message[1:] + _nearest_choice(error)
     path = context.command_path if context is not None else "bkctl"
-    return f"{message}; see '{path} --help'"
+    see = " See" if message.endswith("?") else "; see"
+    return f"{message}{see} '{path} --help'"
 
 
 def _nearest_option(error: click.NoSuchOption) -> str:

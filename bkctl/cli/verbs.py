@@ -33,6 +33,7 @@ _EQUIVALENTS = {  # the commands that users of similar tools mean
         "bookie shutdown",
     ),
     ("cluster up", "cluster bookie start"): ("cluster start",),
+    ("cluster up", "cluster init"): ("cluster bootstrap", "cluster setup", "bootstrap", "setup"),
     ("cluster down", "cluster bookie stop"): ("cluster stop",),
     ("cluster bookie kill",): ("bookie kill", "cluster kill"),
     ("cluster bookie add",): ("cluster add", "cluster scale"),
@@ -53,6 +54,9 @@ _EQUIVALENTS = {  # the commands that users of similar tools mean
     ("log tail",): ("log follow", "log consume", "log subscribe"),
     ("metadata backup",): ("cluster backup",),
 }
+_REMARKS = dict.fromkeys(  # for wishes that no command fulfils
+    ("bookie stop", "bookie shutdown"), "a bookie stops gracefully on Ctrl-C or SIGTERM"
+)
 _READING = (
     *_LIST, *_SHOW, "status", "state", "stat", "stats", "read", "cat", "view", "verify", "check", "count",
     "find", "search", "dump", "print", "tail", "watch", "diff", "test", "report", "replicas", "auditor",
@@ -78,6 +82,11 @@ def aliases_in(group: str, names: Collection[str]) -> dict[str, str]:
 def equivalents_of(line: str) -> tuple[str, ...]:
     """Return the commands that do what the unknown command `line` asks for."""
     return next((meant for meant, lines in _EQUIVALENTS.items() if line in lines), ())
+
+
+def remark_on(line: str) -> str:
+    """Return how to do without a command what the unknown command `line` asks for, or ""."""
+    return _REMARKS.get(line, "")
 
 
 def suggest(word: str, names: Sequence[str], changing: Collection[str]) -> str | None:

@@ -30,6 +30,7 @@ from bkctl.formats.bounded_json import parse_json
 NODE_BYTES_MAX = 64 << 10
 BURST_MAX, WINDOW_MS = 30, 600_000
 OPERATION, OPERATION_STARTED = "operation", "operation_started"
+NOT_FOUND = "not found"  # why an operation failed, if the object that it names does not exist
 
 _BOOKIE_NODES = tuple(f"bookies-{number}" for number in range(32))
 _OPERATION_NODES = tuple(f"operations-{number}" for number in range(8))

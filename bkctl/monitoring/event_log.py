@@ -3,7 +3,7 @@
 from collections import deque
 from collections.abc import Iterable, Sequence
 
-from bkctl.formats.events import OPERATION, OPERATION_STARTED, Event, Severity
+from bkctl.formats.events import NOT_FOUND, OPERATION, OPERATION_STARTED, Event, Severity
 
 EVENTS_MAX = 200
 _LEDGER_EVENTS_MAX = 50
@@ -20,6 +20,12 @@ def is_routine(event: Event) -> bool:
     if event.kind in (OPERATION, OPERATION_STARTED, "events_suppressed"):
         return event.subject in _WRITES and event.severity is Severity.INFO
     return event.kind in _LIFECYCLE
+
+
+def is_notable(event: Event) -> bool:
+    """Return whether an event deserves a line in a summary. A command with a mistyped name does not."""
+    is_typo = event.kind == OPERATION and event.text.endswith(f"failed ({NOT_FOUND})")
+    return not is_typo and not is_routine(event)
 
 
 def down_since_ms(bookie_id: str, events: Sequence[Event]) -> int | None:

@@ -14,9 +14,15 @@ from pathlib import PurePath
 from typing import TYPE_CHECKING
 
 from bkctl.client.factory import new_tree
-from bkctl.errors import BadInputError, NoClusterError, RefusedError
+from bkctl.errors import (
+    BadInputError,
+    NoClusterError,
+    NoSuchLedgerOnMetadataServerError,
+    NotFoundError,
+    RefusedError,
+)
 from bkctl.formats import service_uri
-from bkctl.formats.events import OPERATION, OPERATION_STARTED, Event, Report, Severity
+from bkctl.formats.events import NOT_FOUND, OPERATION, OPERATION_STARTED, Event, Report, Severity
 from bkctl.metadata.event_history import EventHistory
 from bkctl.metadata.retry import STORE_UNAVAILABLE
 from bkctl.runtime import running_time
@@ -96,8 +102,10 @@ class OperationRecord:
             await self.finish("interrupted")
         elif isinstance(error, RefusedError):
             await self.finish("refused")
+        elif isinstance(error, NotFoundError | NoSuchLedgerOnMetadataServerError):
+            await self.finish("failed", NOT_FOUND)
         else:
-            await self.finish("failed", type(error).__name__)
+            await self.finish("failed", _describe_kind(error))
 
     async def _write(self, time_ms: int, kind: str, result: str, outcome: str) -> None:
         user = _user()
@@ -117,6 +125,12 @@ class OperationRecord:
             self._unavailable = True
             level = logging.WARNING if result == "succeeded" else logging.INFO
             log.log(level, "the operation was not added to the history: %s", str(error) or "timed out")
+
+
+def _describe_kind(error: Exception) -> str:
+    """Return the class of an error in words, such as "not enough bookies"."""
+    words = re.findall("[A-Z]+(?![a-z])|[A-Z][a-z]+", type(error).__name__.removesuffix("Error"))
+    return " ".join(words if len(words) > 1 else [*words, "error"]).lower()
 
 
 def _user() -> str:

@@ -13,7 +13,7 @@ import sys
 import threading
 from typing import Any, TextIO
 
-from bkctl.runtime.text import one_line
+from bkctl.runtime.text import one_line, soft_wrap
 from bkctl.runtime.timestamps import iso_time
 
 log = logging.getLogger("bkctl")
@@ -85,10 +85,22 @@ def configured_level_name() -> str:
 
 
 def message_line(stream: TextIO, level: int, text: str) -> str:
-    """Format a message that bypasses the loggers like a record of `stream`. In a text log it is unchanged."""
+    """Format a message that bypasses the loggers like a record of `stream`.
+
+    In a text log it is unchanged, and on a terminal it wraps between words.
+    """
     if formatter := _structured_formatter(stream):
         text = formatter.format(logging.LogRecord(log.name, level, "", 0, text, None, None))
+    elif columns := _terminal_columns(stream):
+        text = soft_wrap(text, columns)
     return f"{text}\n"
+
+
+def _terminal_columns(stream: TextIO) -> int:
+    try:
+        return os.get_terminal_size(stream.fileno()).columns
+    except (OSError, ValueError):  # a file, a pipe or a stream in memory
+        return 0
 
 
 def print_ready(text: str) -> None:

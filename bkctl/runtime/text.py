@@ -7,6 +7,7 @@ could move the cursor, rename the window or reverse a line.
 import codecs
 import re
 import textwrap
+import unicodedata
 from collections.abc import Collection
 from itertools import islice, pairwise
 
@@ -21,6 +22,9 @@ _MARKS = (
 
 # C0, C1, and the Unicode characters that hide text or change its direction. All have zero display width.
 _CONTROLS = re.compile("[\x00-\x1f\x7f-\x9f\u061c\u200b-\u200f\u2028-\u202e\u2060-\u206f\ufeff]")
+
+# A quotation counts as one word. An apostrophe after a letter does not open one.
+_WORD_OR_SPACES = re.compile(r"""(?:(?<!\w)'[^']*'|"[^"]*"|\\.|[^ ])+| +""")
 
 
 def one_line(text: str) -> str:
@@ -145,3 +149,25 @@ def wrap_text(text: str, width: int, first: str, margin: str) -> list[str]:
         return lines
     continued = re.sub(r"`bkctl\s[^`]*`", lambda command: command[0].replace("\n", " \\\n"), "\n".join(lines))
     return continued.replace("\0", " ").split("\n")
+
+
+def soft_wrap(text: str, columns: int) -> str:
+    """Pad a line with spaces, so that a terminal of this width wraps it between words.
+
+    This suits free text with commands in it, because a line break would split a pasted command in two.
+    """
+    pieces, column = [], 0
+    for word in _WORD_OR_SPACES.findall(text):
+        width = sum(map(_cells, word))
+        if column + width > columns >= width and not word.isspace():
+            pieces.append(" " * (columns - column))
+            column = 0
+        pieces.append(word)
+        column = (column + width) % columns
+    return "".join(pieces)
+
+
+def _cells(character: str) -> int:
+    if unicodedata.combining(character):
+        return 0
+    return 2 if unicodedata.east_asian_width(character) in ("W", "F") else 1

@@ -26,6 +26,7 @@ from bkctl.formats.directory_label import LABEL_NAME
 from bkctl.metadata.cluster import read_instance_id, require_no_remains
 from bkctl.metadata.store import MetadataStore
 from bkctl.runtime.connection_errors import reason
+from bkctl.runtime.file_locks import lock_holder
 from bkctl.server.advertised_address import UnresolvedHostError, detect_host, ip_of, listening_ip
 from bkctl.server.mounts import require_mounted
 from bkctl.storage.fs import Fs, write_file
@@ -109,10 +110,12 @@ def bind_port(settings: BookieSettings) -> socket.socket:
     try:
         return socket.create_server((host, settings.port), family=family, backlog=1024, dualstack_ipv6=both)
     except OSError as error:
-        raise BookieStartError(
-            f"port {settings.port} cannot be used: {reason(error)}; stop its owner or set bookiePort",
-            BookieExitCode.SERVER,
-        ) from error
+        problem = f"port {settings.port} cannot be used: {reason(error)}; stop its owner or set bookiePort"
+        if pid := lock_holder(*(Path(each, "current") for each in settings.journal_directories)):
+            problem = (
+                f"it is already running as process {pid}; use that one, or stop it with Ctrl-C or SIGTERM"
+            )
+        raise BookieStartError(problem, BookieExitCode.SERVER) from error
 
 
 def bookie_id_of(settings: BookieSettings, address: Address) -> BookieId:

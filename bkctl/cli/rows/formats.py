@@ -77,7 +77,7 @@ class RowFormat(ABC):
 
 
 class NameFormat(RowFormat):
-    """Prints the first column. A row that lacks it has an empty line."""
+    """Prints the first column. A row without a value there has an empty line."""
 
     @property
     def keys(self) -> Sequence[str]:
@@ -87,10 +87,10 @@ class NameFormat(RowFormat):
     def write(self, rows: Iterable[Row]) -> None:
         (key,) = self.keys
         lines: Iterable[str]
-        if isinstance(rows, RowBatch) and key in rows.columns and key not in rows.optional:
-            lines = ["%s\n" * len(rows) % tuple(rows.columns[key])]
+        if isinstance(rows, RowBatch) and None not in (values := tuple(rows.column(key))):
+            lines = ["%s\n" * len(rows) % values]
         else:
-            lines = (f"{row.get(key, '')}\n" for row in rows)
+            lines = ("\n" if (value := row.get(key)) is None else f"{value}\n" for row in rows)
         self._write_lines(self._escaped.write, lines, rows)
 
 

@@ -11,7 +11,7 @@ from bkctl.filters.values import ValueType
 from bkctl.formats.long_names import natural_sort_key
 from bkctl.monitoring.busy_ledgers import by_rate
 from bkctl.monitoring.causes import Incident, incidents_of
-from bkctl.monitoring.event_log import is_routine
+from bkctl.monitoring.event_log import is_notable
 from bkctl.monitoring.history import CLUSTER
 from bkctl.monitoring.serialization import to_document
 from bkctl.monitoring.snapshot import Bookie, Event, LedgerRow, Problem, Severity, Snapshot
@@ -144,9 +144,7 @@ class Overview(View):
         known = counts is not None and counts.complete and not counts.open
         ledgers.empty = "no ledger is open" if known else frame.error_text(snapshot.counts) or "loading …"
         ledgers.show(_busiest(snapshot), palette)
-        self._part("events").show(
-            [event for event in snapshot.events[::-1] if not is_routine(event)], palette
-        )
+        self._part("events").show([event for event in snapshot.events[::-1] if is_notable(event)], palette)
         self._fit_parts()
 
     def end_zoom(self) -> None:

@@ -67,7 +67,7 @@ def test_a_wrong_verb_names_the_nearest_one(bkctl: Bkctl, line: str, nearest: st
 def test_a_wrong_option_or_word_names_the_nearest_one(bkctl: Bkctl, line: str, nearest: str) -> None:
     result = bkctl(*line.split())
     assert (result.code, result.out) == (ExitCode.USAGE, "")
-    assert f"; did you mean '{nearest}'?; see 'bkctl" in result.err
+    assert f"; did you mean '{nearest}'? See 'bkctl" in result.err
     assert result.err.count("\n") == 1
 
 
@@ -99,7 +99,19 @@ def test_a_word_that_is_near_to_nothing_names_nothing(bkctl: Bkctl) -> None:
 )
 def test_a_command_that_is_none_names_what_was_meant(bkctl: Bkctl, word: str, meant: str) -> None:
     result = bkctl(word, "x")
-    assert result.err == f"bkctl: no such command 'bkctl {word}'; did you mean {meant}?; see 'bkctl --help'\n"
+    assert result.err == f"bkctl: no such command 'bkctl {word}'; did you mean {meant}? See 'bkctl --help'\n"
+
+
+@pytest.mark.parametrize(
+    ("line", "hint"),
+    [
+        ("bookie stop", "Ctrl-C"),
+        ("cluster bootstrap", "'bkctl cluster up'"),
+        ("ledger show LEDGER_ID", "-o name"),
+    ],
+)
+def test_a_newcomers_guess_leads_to_the_right_way(bkctl: Bkctl, line: str, hint: str) -> None:
+    assert hint in bkctl(*line.split()).err
 
 
 @pytest.mark.parametrize("line", ["help", "help context", "help context use", "context help use"])

@@ -11,6 +11,7 @@ from bkctl.errors import MetadataAccessError, MetadataUnreachableError
 from bkctl.formats.cookie import make_cookie
 from bkctl.formats.events import Event, Report, Severity
 from bkctl.metadata.event_history import EventHistory
+from bkctl.monitoring.event_log import is_notable
 from bkctl.operations import BlockingBookKeeperAdmin, audit
 from bkctl.runtime.timestamps import now_ms
 from bkctl.types import MetadataState
@@ -54,6 +55,15 @@ def test_a_failure_is_recorded_without_free_text(bkctl, operations):
     assert bkctl("ledger", "create", "--meta", "a=hunter2").code
     [row] = operations()
     assert (row["result"], "--meta (hidden)" in row["text"]) == ("failed", True)
+    assert row["text"].endswith("failed (not enough bookies)")
+
+
+@pytest.mark.parametrize("line", ["ledger recover 99 --yes", "bookie maintenance start typo:3181"])
+def test_a_mistyped_name_is_recorded_but_not_notable(bkctl, operations, line):
+    assert bkctl(*line.split()).code == 3
+    [row] = operations()
+    assert row["text"].endswith("failed (not found)")
+    assert not is_notable(Event(0, Severity.WARNING, row["kind"], row["subject"], row["text"]))
 
 
 @pytest.mark.parametrize(

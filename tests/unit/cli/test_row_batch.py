@@ -63,7 +63,8 @@ def random_rows(chance):
 
 def plain_output(rows, form, keys):
     if form is Output.NAME:
-        return "".join(f"{row.get((keys or KEYS)[0], '')}\n" for row in rows)
+        names = (row.get((keys or KEYS)[0]) for row in rows)
+        return "".join("\n" if name is None else f"{name}\n" for name in names)
     if form is Output.CSV:
         stream = io.StringIO()
         writer = csv.writer(stream, lineterminator="\n")

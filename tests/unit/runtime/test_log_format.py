@@ -7,10 +7,11 @@ import os
 import re
 import subprocess
 import sys
+import termios
 
 import pytest
 
-from bkctl.runtime.log_format import log_to, print_ready
+from bkctl.runtime.log_format import log_to, message_line, print_ready
 
 
 def test_untrusted_text_cannot_add_log_lines(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -97,3 +98,11 @@ def test_the_ready_line_has_a_priority_only_in_the_journal(tmp_path, monkeypatch
         patch.setattr(sys, "stdout", out)
         print_ready("b1")
         assert (tmp_path / "out").read_text() == f"{line}\n"
+
+
+def test_a_message_wraps_between_words_only_on_a_terminal():
+    controller, device = os.openpty()
+    with open(controller), open(device, "w") as terminal:
+        termios.tcsetwinsize(device, (24, 10))
+        assert message_line(terminal, logging.ERROR, "no such ledger") == "no such   ledger\n"
+    assert message_line(io.StringIO(), logging.ERROR, "no such ledger") == "no such ledger\n"

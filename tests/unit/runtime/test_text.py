@@ -1,8 +1,9 @@
 """Counts with their nouns."""
 
+import random
 import shlex
 
-from bkctl.runtime.text import count_of, first_of, wrap_text
+from bkctl.runtime.text import count_of, first_of, soft_wrap, wrap_text
 
 
 def test_only_a_count_of_one_is_singular():
@@ -29,3 +30,18 @@ def test_a_wrapped_command_can_be_pasted_at_any_width():
         assert shlex.split(pasted) == shlex.split(command)
         assert "\\" not in before + after
         assert max(map(len, lines)) <= width
+
+
+def test_soft_wrapping_splits_no_word_and_changes_no_command():
+    chance = random.Random(1)
+    words = ["a", "--ignore-space", "'/a path/x y'", '"b c"', r"d\ e", "KEY='f g'", "bookie;"]
+    for _ in range(100):
+        text, columns = " ".join(chance.choices(words, k=20)), chance.randint(14, 80)
+        wrapped = soft_wrap(text, columns)
+        rows = [wrapped[start : start + columns] for start in range(0, len(wrapped), columns)]
+        assert shlex.split(wrapped) == shlex.split(text) == shlex.split("\n".join(rows))
+
+
+def test_soft_wrapping_counts_cells_and_leaves_overlong_words():
+    assert soft_wrap("日本 word", 8) == "日本    word"
+    assert soft_wrap("it's a longer-than-a-row", 8) == "it's a longer-than-a-row"

@@ -2,6 +2,7 @@
 
 import asyncio
 import logging
+import os
 import shutil
 import socket
 import threading
@@ -222,6 +223,13 @@ async def test_a_port_in_use_is_named(tmp_path: Path) -> None:
         reason = await refusal(tmp_path, MemoryStore(), bookiePort=str(port))
     assert f"port {port} cannot be used" in reason
     assert not (tmp_path / "journal").exists()
+
+
+async def test_a_second_start_names_the_running_process(tmp_path: Path) -> None:
+    metadata, port = MemoryStore(), str(free_port())
+    async with running_bookie(tmp_path, metadata=metadata, bookiePort=port):
+        reason = await refusal(tmp_path, metadata, bookiePort=port)
+    assert f"already running as process {os.getpid()}" in reason
 
 
 async def test_directories_serve_one_process_at_a_time(tmp_path: Path) -> None:

@@ -1,5 +1,6 @@
 """`bkctl ledger create`: creates an empty ledger."""
 
+import sys
 from typing import TYPE_CHECKING, Annotated
 
 import typer
@@ -19,7 +20,7 @@ from bkctl.cli.context import metadata_uri_to_change
 from bkctl.cli.description import emit_sentences
 from bkctl.cli.event_loop import run
 from bkctl.cli.operation_events import show_notice
-from bkctl.cli.options import is_dry_run
+from bkctl.cli.options import global_options, is_dry_run
 from bkctl.cli.render import Row
 from bkctl.cli.shared import ledger_sentences
 from bkctl.cli.shared.ledger_rows import LEDGER_COLUMNS, ledger_row
@@ -27,6 +28,8 @@ from bkctl.cli.traits import Traits
 
 if TYPE_CHECKING:
     from bkctl.operations.ledgers.create import NewLedger
+
+_OUTPUT_OPTIONS = frozenset(("--output", "--columns", "--no-headers", "--query"))
 
 
 @Traits(changes=True, one_row=True, columns=lambda: LEDGER_COLUMNS)
@@ -43,6 +46,8 @@ def create(
 ) -> None:
     """Create an empty, open ledger for a later 'ledger write LEDGER'.
 
+    With -o name, it prints only the id, which a script can capture.
+
     `bkctl ledger create -E 5 -Q 3 -A 2 --meta owner=me`
     """
 
@@ -51,6 +56,8 @@ def create(
     )
     uri = metadata_uri_to_change()
     emit_sentences("Ledger", [run(_create(uri, wanted))], LEDGER_COLUMNS, ledger_sentences.created)
+    if sys.stderr.isatty() and not sys.stdout.isatty() and not global_options().given & _OUTPUT_OPTIONS:
+        confirm.note("the output is a table; to capture only the id, add -o name")
 
 
 async def _create(uri: str, wanted: "NewLedger") -> Row:
