@@ -4,9 +4,11 @@ All of them derive from `BkctlError`. The exit codes are those of the command li
 
     BkctlError
     ├── BadInputError                invalid argument, setting or input file             (exit 2)
+    │   └── InvalidArgumentError         names the argument; also a TypeError and a ValueError
     ├── NotFoundError                the named object does not exist                     (exit 3)
     ├── RefusedError                 failed safety check or missing confirmation         (exit 4)
     ├── ConflictError                already exists, already running, or not empty       (exit 8)
+    │   └── WriterFailedError            a stream's writer has failed; also of the cause's class
     ├── CorruptDataError             malformed data on disk, on the wire or in metadata  (exit 7)
     ├── EntryGivenUpError            the entry's loss was accepted; also a BookKeeperError
     ├── BookieStartError             a bookie cannot start; see BookieExitCode
@@ -48,9 +50,11 @@ class BkctlError(Exception):
 
     Attributes:
         fault: The cause of a failed connection or request, if it is known.
+        retriable: Whether the same call may succeed later without intervention.
     """
 
     fault: ConnectionFault | None = None
+    retriable: ClassVar[bool] = False
 
 
 class BadInputError(BkctlError):
@@ -120,6 +124,8 @@ class MetadataStoreError(BkctlError):
 class MetadataUnreachableError(MetadataStoreError):
     """The metadata store is unavailable. A write that was in flight may or may not have been applied."""
 
+    retriable = True
+
 
 class MetadataLostError(MetadataStoreError):
     """The session has expired, or the store is no longer the one that was opened.
@@ -173,11 +179,9 @@ class BookKeeperError(BkctlError):
 
     Attributes:
         code: The return code, as defined by Apache BookKeeper's `BKException.Code`.
-        retriable: Whether the same call may succeed later without intervention.
     """
 
     code: ClassVar[int] = -999
-    retriable: ClassVar[bool] = False
 
 
 class ReadError(BookKeeperError):
@@ -250,6 +254,13 @@ class IncorrectParameterError(BookKeeperError):
     """An argument is invalid, such as inconsistent quorum sizes, a negative id or an oversized entry."""
 
     code = -14
+
+
+class InvalidArgumentError(BadInputError, IncorrectParameterError, TypeError, ValueError):
+    """An argument has the wrong type or is out of range. The message names it, and nothing was changed.
+
+    It derives from each class with which an application may expect an invalid argument to be reported.
+    """
 
 
 class ProtocolVersionError(BookKeeperError):
@@ -390,12 +401,38 @@ class EntryGivenUpError(BkctlError):
 
 def given_up_error(kind: type[BookKeeperError], message: str) -> BookKeeperError:
     """Return an EntryGivenUpError that is also an instance of `kind`."""
-    return _given_up_class(kind)(message)  # type: ignore[arg-type]
+    error: BookKeeperError = _combined(EntryGivenUpError, kind)(message)
+    return error
+
+
+class WriterFailedError(ConflictError):
+    """A stream's writer accepts no more records, because an earlier write has failed.
+
+    Each instance is also of the class of that failure, such as NotEnoughBookiesError. `retriable` tells
+    whether a new writer may succeed; this one never does.
+    """
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return _writer_failed_error, (type(self).__bases__[-1], str(self))
+
+
+def writer_failed_error(cause: BkctlError, message: str) -> ConflictError:
+    """Return the error for a call to a stream's writer that has ended because of `cause`."""
+    if isinstance(cause, StreamTakenError):
+        return StreamTakenError(message)
+    if isinstance(cause, ConflictError | ClientClosedError | EntryGivenUpError):
+        return ConflictError(message)
+    return _writer_failed_error(type(cause), message)
+
+
+def _writer_failed_error(kind: type[BkctlError], message: str) -> WriterFailedError:
+    error: WriterFailedError = _combined(WriterFailedError, kind)(message)
+    return error
 
 
 @cache
-def _given_up_class(kind: type[BookKeeperError]) -> type[BookKeeperError]:
-    return type(EntryGivenUpError.__name__, (EntryGivenUpError, kind), {})
+def _combined(first: type, second: type) -> type:
+    return type(first.__name__, (first, second), {})
 
 
 BY_CODE: dict[int, type[BookKeeperError]] = {cls.code: cls for cls in BookKeeperError.__subclasses__()}

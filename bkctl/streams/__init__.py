@@ -16,11 +16,11 @@ if TYPE_CHECKING:
     from bkctl.formats.log_record import Codec
     from bkctl.streams.blocking import BlockingLogNamespace
     from bkctl.streams.namespace import LogNamespace
+    from bkctl.streams.options import LedgerShape, WriterOptions
     from bkctl.streams.reader import LogReader
     from bkctl.streams.reader_state import LogRecord
-    from bkctl.streams.recovery import LedgerShape
     from bkctl.streams.start import NEWEST, OLDEST, AtTime, AtTxid, Last
-    from bkctl.streams.writer import LogWriter, WriterOptions
+    from bkctl.streams.writer import LogWriter
 
 __all__ = [
     "NEWEST",
@@ -48,12 +48,12 @@ _MODULES = {
     "Codec": "formats.log_record",
     "Dlsn": "formats.dlsn",
     "Last": "streams.start",
-    "LedgerShape": "streams.recovery",
+    "LedgerShape": "streams.options",
     "LogNamespace": "streams.namespace",
     "LogReader": "streams.reader",
     "LogRecord": "streams.reader_state",
     "LogWriter": "streams.writer",
-    "WriterOptions": "streams.writer",
+    "WriterOptions": "streams.options",
 }
 
 

@@ -6,7 +6,6 @@ Source: upstream BKLogWriteHandler.
 import asyncio
 import logging
 from contextlib import suppress
-from dataclasses import dataclass, field
 
 from bkctl.client.bookkeeper import BookKeeper
 from bkctl.client.replication import ChosenReplication, Replication, RequestedReplication
@@ -25,6 +24,7 @@ from bkctl.metadata.api import SessionState
 from bkctl.runtime.timestamps import now_ms
 from bkctl.streams import transactions
 from bkctl.streams.lock import WriterLock
+from bkctl.streams.options import LedgerShape as LedgerShape  # a released name
 from bkctl.streams.positions import last_record
 from bkctl.streams.retention import Upkeep
 from bkctl.streams.segments import complete_segment, sorted_segments
@@ -36,29 +36,6 @@ _ATTEMPTS = 5  # the previous writer may start another segment before it is fenc
 _BOOKIES_POLL_S = 2.0
 
 log = logging.getLogger(__name__)
-
-
-@dataclass(frozen=True, slots=True)
-class LedgerShape:
-    """The replication settings and the password of a stream's ledgers.
-
-    The digest type is always CRC32, because it is the only one that all versions of DistributedLog can read.
-
-    A size that is None follows the cluster, as on the command line: up to three bookies, which all get each
-    entry, and an ack quorum of a majority. If the ensemble size is None, a writer that starts during an
-    outage uses fewer bookies and logs a warning. It starts a new log segment when others have returned.
-
-    Attributes:
-        ensemble_size: The number of bookies over which entries are striped.
-        write_quorum_size: The number of bookies to which each entry is written.
-        ack_quorum_size: The number of bookies that must store an entry before its records are acknowledged.
-        password: The password of the ledgers.
-    """
-
-    ensemble_size: int | None = 3
-    write_quorum_size: int | None = 3
-    ack_quorum_size: int | None = 2
-    password: bytes = field(default=b"", repr=False)
 
 
 class StreamLedgers:

@@ -8,7 +8,6 @@ and share entries.
 import asyncio
 import logging
 from collections.abc import Sequence
-from dataclasses import dataclass
 from types import TracebackType
 from typing import Any, Self
 
@@ -26,13 +25,14 @@ from bkctl.errors import (
     TooManyRequestsError,
 )
 from bkctl.formats.dlsn import Dlsn
-from bkctl.formats.log_record import TXID_MAX, Codec, payload_sizes
+from bkctl.formats.log_record import TXID_MAX, payload_sizes
 from bkctl.metadata.retry import STORE_UNAVAILABLE
 from bkctl.native.outcome import new_outcome
 from bkctl.quorum.add_pipeline import Payload
 from bkctl.runtime.tasks import cancel, supervised
 from bkctl.runtime.timestamps import now_ms
 from bkctl.streams.lock import WriterLock
+from bkctl.streams.options import WriterOptions as WriterOptions  # a released name
 from bkctl.streams.outcomes import settle_records
 from bkctl.streams.recovery import StreamLedgers
 from bkctl.streams.store import stream_taken_error
@@ -45,26 +45,6 @@ _LOCK_RETRY_S = 1.0
 _COMMIT_AFTER_S = 0.1
 
 log = logging.getLogger(__name__)
-
-
-@dataclass(frozen=True, slots=True)
-class WriterOptions:
-    """The options of a `LogWriter`.
-
-    Attributes:
-        codec: The compression of each entry.
-        segment_bytes: The size at which the writer rolls to a new log segment.
-        segment_minutes: The age at which the writer rolls to a new log segment, with the next record.
-        visible_after_ms: How long an idle writer waits before it makes its last records visible to readers.
-        retention_hours: Whenever a segment starts, delete the segments that were completed more than this
-            many hours ago, unless a subscriber has yet to read them. None keeps all segments.
-    """
-
-    codec: Codec = Codec.NONE
-    segment_bytes: int = 256 * 1024 * 1024
-    segment_minutes: float = 120
-    visible_after_ms: float = 1
-    retention_hours: float | None = None
 
 
 class LogWriter:
@@ -92,7 +72,7 @@ class LogWriter:
             ledgers.max_txid,
             options.codec,
             segment_bytes=options.segment_bytes,
-            segment_ms=int(options.segment_minutes * 60_000),
+            segment_ms=options.segment_ms,
         )
         self._buffer = self._state.buffer
         self._take = self._buffer.take

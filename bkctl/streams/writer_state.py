@@ -107,7 +107,7 @@ class WriterState:
     `max_txid` is the highest transaction id that the stream has so far.
     """
 
-    def __init__(self, max_txid: int, codec: Codec, *, segment_bytes: int, segment_ms: int) -> None:
+    def __init__(self, max_txid: int, codec: Codec, *, segment_bytes: int, segment_ms: float) -> None:
         self.buffer = RecordBuffer(max_txid)
         self.segment: LogSegment | None = None  # the open segment
         self.last: tuple[int, StoredRecord] | None = None  # its last stored entry id and record
