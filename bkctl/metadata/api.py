@@ -9,6 +9,7 @@ Invariants, which one conformance suite tests for every driver:
   partial list.
 - A watch is set atomically with its read, and fires at most once. Any later change fires it, including a
   change by the same session, and events may be merged. Losing the session fires all watches.
+- A watch stays until it fires or `unwatch` removes it, so a user that ends before its session must do that.
 - An ephemeral node exists exactly as long as the session that created it.
 - A write that raises MetadataUnreachableError has an unknown outcome, so the caller must read again.
 - A call that is cancelled before it starts is dropped, and `close` has a time limit.
@@ -83,7 +84,7 @@ class WatchEvent(NamedTuple):
     path: str
 
 
-Watcher = Callable[[WatchEvent], None]  # called on the event loop; must not block
+Watcher = Callable[[WatchEvent], None]  # called on the event loop; must not block, and must be hashable
 
 
 class SessionState(enum.Enum):
@@ -228,6 +229,14 @@ class MetadataTree(abc.ABC):
         """Return the names of a node's children, in no particular order, and its `Stat`.
 
         Raises NoNodeError.
+        """
+
+    @abc.abstractmethod
+    def unwatch(self, watcher: Watcher) -> None:
+        """Remove all watches that were set with `watcher`, or with an equal one. This sends no request.
+
+        A read that is still in flight may set its watch afterwards, and an event that has already fired may
+        still arrive.
         """
 
     async def descendants(self, path: str, depth: int, start: str = "") -> list[str]:

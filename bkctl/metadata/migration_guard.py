@@ -36,7 +36,7 @@ from bkctl.formats.pulsar_migration import Migration, Phase, flag_path
 from bkctl.metadata.api import EventKind, MetadataTree, Node, Op, SessionState, Stat, Watcher, WatchEvent
 from bkctl.metadata.drivers.session import call_back
 from bkctl.metadata.migration_flag import MigrationFlag
-from bkctl.metadata.wrapped_tree import WrappedTree
+from bkctl.metadata.wrapped_tree import RelayedWatches, WrappedTree
 
 if TYPE_CHECKING:
     from bkctl.formats.service_uri import ServiceUri
@@ -100,7 +100,7 @@ class MigrationGuard(WrappedTree):
         self._flag = MigrationFlag(tree, self._flag_changed)
         self._registration_parents: tuple[str, ...] = ()
         self._listeners: list[Callable[[SessionState], None]] = []
-        self._watchers: dict[object, tuple[str, Watcher]] = {}  # those that wait on the old store
+        self._watches = RelayedWatches(tree)  # those that wait on the old store
         self._writes = 0  # in flight on the old store
         self._switch_failure = ""
         self._is_open = self._is_closed = False
@@ -173,8 +173,7 @@ class MigrationGuard(WrappedTree):
             return
         found = self._flag.state
         if self._is_switching:
-            watchers, self._watchers = self._watchers, {}
-            for path, watcher in watchers.values():
+            for path, watcher in self._watches.remove_all():
                 call_back(watcher, WatchEvent(EventKind.LOST, path))
             self._notify(SessionState.LOST)
         elif not found.writable:
@@ -269,7 +268,7 @@ class MigrationGuard(WrappedTree):
         self._is_open, self._is_closed, self.on_first_write = False, True, None
         self._flag.stop()
         self._listeners.clear()
-        self._watchers.clear()
+        self._watches.remove_all()
         self.announce_change()
         try:
             await self.source.close()
@@ -291,17 +290,11 @@ class MigrationGuard(WrappedTree):
         await self._require_readable()
         if watcher is None or self.obstacle or self._tree is not self.source:
             return await read(path, watcher)
-        key = object()
-        self._watchers[key] = path, watcher
-        try:
-            return await read(path, partial(self._fire, key))
-        except BaseException:
-            self._watchers.pop(key, None)
-            raise
+        return await self._watches.read(read, path, watcher)
 
-    def _fire(self, key: object, event: WatchEvent) -> None:
-        if (waiting := self._watchers.pop(key, None)) is not None:
-            waiting[1](event)
+    def unwatch(self, watcher: Watcher) -> None:
+        self._watches.remove(watcher)
+        self._tree.unwatch(watcher)
 
     async def get(self, path: str, watcher: Watcher | None = None) -> Node:
         return await self._read(self._tree.get, path, watcher)

@@ -31,7 +31,7 @@ from bkctl.metadata.hosts import HostDirectory
 from bkctl.metadata.outage import Outage
 from bkctl.metadata.retry import RetryPolicy
 from bkctl.metadata.watched_bookies import WatchedBookies
-from bkctl.metadata.watcher import WatchTasks, event_watcher
+from bkctl.metadata.watcher import WatchTasks, watching
 from bkctl.runtime.tasks import cancel, wait_for
 from bkctl.types import Address, BookieId
 
@@ -389,13 +389,14 @@ class RegistrationManager:
         created = await self._ensure_node(registration, path, deadline_s)
         while True:
             gone = asyncio.Event()
-            stat = await self._tree.exists(other, event_watcher(gone))
-            if stat is None:
-                return created
-            if stat.owner in (0, self._tree.session_id):
-                await self._tree.delete_if_exists(other)
-                return created
-            await self._wait_for_other(registration, stat.owner, gone, deadline_s)
+            with watching(self._tree, gone) as watcher:
+                stat = await self._tree.exists(other, watcher)
+                if stat is None:
+                    return created
+                if stat.owner in (0, self._tree.session_id):
+                    await self._tree.delete_if_exists(other)
+                    return created
+                await self._wait_for_other(registration, stat.owner, gone, deadline_s)
 
     async def _ensure_node(self, registration: _Registration, path: str, deadline_s: float) -> bool:
         """Create or correct the bookie's ephemeral node, and return whether it was missing.

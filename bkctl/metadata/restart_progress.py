@@ -14,7 +14,7 @@ from bkctl.errors import BadVersionError, ConflictError, CorruptDataError, NodeE
 from bkctl.formats.maintenance import RestartRecord, decode_restart, encode_restart
 from bkctl.metadata.api import ANY_VERSION, MetadataTree, Node
 from bkctl.metadata.generations import timeline_path
-from bkctl.metadata.watcher import event_watcher
+from bkctl.metadata.watcher import watching
 
 _EXPIRY_MARGIN, _EXPIRY_SLACK_S = 1.25, 2.0  # a store may expire a session later than its timeout
 _HOLDER_BYTES_MAX = 200
@@ -54,24 +54,25 @@ class RestartProgress:
         deadline_s = asyncio.get_running_loop().time() + wait_s
         while True:
             changed = asyncio.Event()
-            stat = await self._tree.exists(self._lock_path, event_watcher(changed))
-            if stat is None:
-                with suppress(NodeExistsError):
-                    await self._tree.create(
-                        self._lock_path, self._holder.encode(), ephemeral=True, parents=True
-                    )
+            with watching(self._tree, changed) as watcher:
+                stat = await self._tree.exists(self._lock_path, watcher)
+                if stat is None:
+                    with suppress(NodeExistsError):
+                        await self._tree.create(
+                            self._lock_path, self._holder.encode(), ephemeral=True, parents=True
+                        )
+                        return
+                elif stat.owner == self._tree.session_id:
                     return
-            elif stat.owner == self._tree.session_id:
-                return
-            elif asyncio.get_running_loop().time() >= deadline_s:
-                raise ConflictError(
-                    f"another rolling restart is running, started by {await self.holder()}; wait for it"
-                )
-            else:
-                with suppress(TimeoutError):
-                    async with asyncio.timeout_at(deadline_s):
-                        await changed.wait()
-                await self._tree.sync(self._path.rpartition("/")[0])
+                elif asyncio.get_running_loop().time() >= deadline_s:
+                    raise ConflictError(
+                        f"another rolling restart is running, started by {await self.holder()}; wait for it"
+                    )
+                else:
+                    with suppress(TimeoutError):
+                        async with asyncio.timeout_at(deadline_s):
+                            await changed.wait()
+                    await self._tree.sync(self._path.rpartition("/")[0])
 
     async def unlock(self) -> None:
         stat = await self._tree.exists(self._lock_path)

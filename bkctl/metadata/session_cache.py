@@ -1,7 +1,7 @@
 """Reuses metadata sessions in a process that opens the same store repeatedly, such as the REPL.
 
-Each user borrows its own wrapper around the shared session. Closing the wrapper disables its watchers and
-listeners and deletes its ephemeral nodes, but the session stays open for the next user.
+Each user borrows its own wrapper around the shared session. Closing the wrapper removes its watches, disables
+its listeners and deletes its ephemeral nodes, but the session stays open for the next user.
 """
 
 import asyncio
@@ -9,18 +9,8 @@ from collections.abc import Callable, Hashable, Sequence
 from contextlib import suppress
 
 from bkctl.errors import BadVersionError, NoNodeError
-from bkctl.metadata.api import (
-    ANY_VERSION,
-    CreateOp,
-    MetadataTree,
-    Node,
-    Op,
-    SessionState,
-    Stat,
-    Watcher,
-    WatchEvent,
-)
-from bkctl.metadata.wrapped_tree import WrappedTree
+from bkctl.metadata.api import ANY_VERSION, CreateOp, MetadataTree, Node, Op, SessionState, Stat, Watcher
+from bkctl.metadata.wrapped_tree import RelayedWatches, WrappedTree
 
 
 class SessionCache:
@@ -68,10 +58,12 @@ class _BorrowedTree(WrappedTree):
     def __init__(self, tree: MetadataTree) -> None:
         super().__init__(tree)
         self._closed = False
+        self._watches = RelayedWatches(tree)
         self._ephemeral: list[str] = []
 
     async def close(self) -> None:
         self._closed = True
+        self._watches.remove_all()
         nodes, self._ephemeral = self._ephemeral, []
         for path in nodes:
             with suppress(NoNodeError, BadVersionError):
@@ -82,24 +74,17 @@ class _BorrowedTree(WrappedTree):
     def on_session(self, listener: Callable[[SessionState], None]) -> None:
         self._tree.on_session(lambda state: None if self._closed else listener(state))
 
-    def _while_open(self, watcher: Watcher | None) -> Watcher | None:
-        if watcher is None:
-            return None
-
-        def watch(event: WatchEvent) -> None:
-            if not self._closed:
-                watcher(event)
-
-        return watch
+    def unwatch(self, watcher: Watcher) -> None:
+        self._watches.remove(watcher)
 
     async def get(self, path: str, watcher: Watcher | None = None) -> Node:
-        return await self._tree.get(path, self._while_open(watcher))
+        return await self._watches.read(self._tree.get, path, None if self._closed else watcher)
 
     async def exists(self, path: str, watcher: Watcher | None = None) -> Stat | None:
-        return await self._tree.exists(path, self._while_open(watcher))
+        return await self._watches.read(self._tree.exists, path, None if self._closed else watcher)
 
     async def children(self, path: str, watcher: Watcher | None = None) -> tuple[list[str], Stat]:
-        return await self._tree.children(path, self._while_open(watcher))
+        return await self._watches.read(self._tree.children, path, None if self._closed else watcher)
 
     async def create(
         self,

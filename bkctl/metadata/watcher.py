@@ -2,8 +2,10 @@
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager
 from functools import partial
+from typing import NamedTuple
 
 from bkctl.errors import BookKeeperError, CorruptDataError, MetadataLostError, MetadataStoreError
 from bkctl.metadata.api import MetadataTree, Watcher, WatchEvent
@@ -48,28 +50,42 @@ class WatchTasks:
 async def _watch_loop(tree: MetadataTree, what: str, read: Read) -> None:
     while True:
         changed = asyncio.Event()
-        try:
-            if not await RetryPolicy(tree, None).call(partial(read, event_watcher(changed))):
+        with watching(tree, changed) as watcher:
+            try:
+                if not await RetryPolicy(tree, None).call(partial(read, watcher)):
+                    return
+            except (CorruptDataError, BookKeeperError) as exc:
+                log.warning("cannot use %s until it changes: %s", what, exc)
+            except MetadataLostError:  # the tree is closed
                 return
-        except (CorruptDataError, BookKeeperError) as exc:
-            log.warning("cannot use %s until it changes: %s", what, exc)
-        except MetadataLostError:  # the tree is closed
-            return
-        except MetadataStoreError as exc:
-            log.debug("reading %s again in %d ms: %s", what, RETRY_DELAY_MS, exc)
-            await asyncio.sleep(RETRY_DELAY_MS / 1000)
-            continue
-        except Exception:  # an ended watch would leave its users waiting for a change forever
-            log.exception("internal error while reading %s; trying again", what)
-            await asyncio.sleep(_DEFECT_DELAY_S)
-            continue
-        await changed.wait()
+            except MetadataStoreError as exc:
+                log.debug("reading %s again in %d ms: %s", what, RETRY_DELAY_MS, exc)
+                await asyncio.sleep(RETRY_DELAY_MS / 1000)
+                continue
+            except Exception:  # an ended watch would leave its users waiting for a change forever
+                log.exception("internal error while reading %s; trying again", what)
+                await asyncio.sleep(_DEFECT_DELAY_S)
+                continue
+            await changed.wait()
+
+
+class _EventWatcher(NamedTuple):
+    event: asyncio.Event
+
+    def __call__(self, _event: WatchEvent) -> None:
+        self.event.set()
 
 
 def event_watcher(event: asyncio.Event) -> Watcher:
-    """Return a watcher that sets `event` on any notification."""
+    """Return a watcher that sets `event` on any notification. All watchers of one event are equal."""
+    return _EventWatcher(event)
 
-    def watcher(_event: WatchEvent) -> None:
-        event.set()
 
-    return watcher
+@contextmanager
+def watching(tree: MetadataTree, event: asyncio.Event) -> Iterator[Watcher]:
+    """Provide a watcher that sets `event`, and remove its watches from `tree` when the block ends."""
+    watcher = event_watcher(event)
+    try:
+        yield watcher
+    finally:
+        tree.unwatch(watcher)

@@ -1,12 +1,15 @@
 """The base class for metadata trees that wrap another tree."""
 
-from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING
+from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
+from typing import TYPE_CHECKING, TypeVar
 
-from bkctl.metadata.api import MetadataTree, Node, Op, SessionState, Sharding, Stat, Watcher
+from bkctl.metadata.api import MetadataTree, Node, Op, SessionState, Sharding, Stat, Watcher, WatchEvent
 
 if TYPE_CHECKING:
     from bkctl.metadata.outage import Outage
+
+T = TypeVar("T")
 
 
 class WrappedTree(MetadataTree):
@@ -70,6 +73,9 @@ class WrappedTree(MetadataTree):
     async def children(self, path: str, watcher: Watcher | None = None) -> tuple[list[str], Stat]:
         return await self._tree.children(path, watcher)
 
+    def unwatch(self, watcher: Watcher) -> None:
+        self._tree.unwatch(watcher)
+
     async def descendants(self, path: str, depth: int, start: str = "") -> list[str]:
         return await self._tree.descendants(path, depth, start)
 
@@ -97,3 +103,51 @@ class WrappedTree(MetadataTree):
 
     async def sync(self, path: str) -> None:
         await self._tree.sync(path)
+
+
+class RelayedWatches:
+    """The pending watches that a wrapper has set on `tree` for its callers, so that it can withdraw them."""
+
+    def __init__(self, tree: MetadataTree) -> None:
+        self._tree = tree
+        self._pending: dict[Watcher, dict[object, tuple[str, Watcher]]] = {}  # the paths and the relays
+
+    async def read(
+        self, read: Callable[[str, Watcher | None], Awaitable[T]], path: str, watcher: Watcher | None
+    ) -> T:
+        """Call `read`, which is a method of the tree. No watch remains if this raises."""
+        if watcher is None:
+            return await read(path, None)
+        key = object()
+        relay = partial(self._fire, watcher, key)
+        self._pending.setdefault(watcher, {})[key] = path, relay
+        try:
+            return await read(path, relay)
+        except BaseException:
+            self._forget(watcher, key)
+            raise
+        finally:
+            if key not in self._pending.get(watcher, ()):
+                self._tree.unwatch(relay)
+
+    def remove(self, watcher: Watcher) -> list[str]:
+        """Remove the watches of `watcher`, and return their paths."""
+        watches = self._pending.pop(watcher, {}).values()
+        for _, relay in watches:
+            self._tree.unwatch(relay)
+        return [path for path, _ in watches]
+
+    def remove_all(self) -> list[tuple[str, Watcher]]:
+        """Remove all watches, and return the path and the watcher of each."""
+        return [(path, watcher) for watcher in list(self._pending) for path in self.remove(watcher)]
+
+    def _fire(self, watcher: Watcher, key: object, event: WatchEvent) -> None:
+        if self._forget(watcher, key):
+            watcher(event)
+
+    def _forget(self, watcher: Watcher, key: object) -> bool:
+        watches = self._pending.get(watcher, {})
+        was_pending = watches.pop(key, None) is not None
+        if was_pending and not watches:
+            del self._pending[watcher]
+        return was_pending

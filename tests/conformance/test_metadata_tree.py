@@ -2,6 +2,7 @@
 
 import asyncio
 import itertools
+import weakref
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
@@ -851,6 +852,32 @@ async def test_every_watch_on_a_node_fires(driver: Driver) -> None:
         await other.set("/node", b"", 0)
         for watcher in watchers:
             assert await watcher.first() == WatchEvent(EventKind.CHANGED, "/node")
+
+
+async def test_unwatch_removes_all_watches_of_one_watcher_and_no_others(driver: Driver) -> None:
+    async with driver.sessions(2) as (tree, other):
+        await tree.create("/node")
+        removed, kept = Events(), Events()
+        for watcher in (removed, kept, removed):
+            await tree.get("/node", watcher)
+            await tree.children("/node", watcher)
+            await tree.exists("/node/child", watcher)
+        tree.unwatch(removed)
+        tree.unwatch(removed)
+        reference = weakref.ref(removed)
+        del removed, watcher
+
+        async def is_freed() -> bool:
+            await tree.exists("/node")  # a driver's thread may still refer to its last request
+            return reference() is None
+
+        async def all_fired() -> bool:
+            return {EventKind.CREATED, EventKind.CHANGED, EventKind.CHILDREN} <= {each.kind for each in kept}
+
+        await eventually_async(is_freed, "the release of the watcher")
+        await other.create("/node/child")
+        await other.set("/node", b"", ANY_VERSION)
+        await eventually_async(all_fired, "the events of the other watcher")
 
 
 async def test_a_watcher_that_raises_affects_no_other_watcher(driver: Driver) -> None:

@@ -36,6 +36,8 @@ _DEPTH_MAX = 8
 class Events(list[WatchEvent]):
     """A watcher that records its events."""
 
+    __hash__ = object.__hash__
+
     def __call__(self, event: WatchEvent) -> None:
         self.append(event)
 

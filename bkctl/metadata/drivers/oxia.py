@@ -152,6 +152,9 @@ class OxiaTree(OxiaSession):
         keys = await self._retry(partial(self._list, first, end))
         return await _at_depth(keys, prefix, depth)
 
+    def unwatch(self, watcher: Watcher) -> None:
+        self._notifications.unwatch(watcher)
+
     async def _watched(
         self, path: str, watcher: Watcher | None, read: Callable[[], Awaitable[Record]]
     ) -> Record:

@@ -24,7 +24,7 @@ from bkctl.formats.oxia import NotificationType, Shard
 from bkctl.metadata.api import EventKind, Stat, Watcher, WatchEvent
 from bkctl.metadata.drivers.oxia_calls import RETRY_S, RETRY_S_MAX
 from bkctl.metadata.drivers.oxia_connection import OxiaConnection
-from bkctl.metadata.drivers.session import Change, WatchTable
+from bkctl.metadata.drivers.session import Change, WatchFilter, WatchTable
 from bkctl.metadata.drivers.validation import parent_and_name
 from bkctl.runtime.backoff import Backoff
 from bkctl.runtime.tasks import cancel
@@ -40,12 +40,12 @@ Record = TypeVar("Record", bound=Message | None)
 log = logging.getLogger(__name__)
 
 
-class _Watch:
+class _Watch(WatchFilter):
     """Holds back an event until the read has succeeded, and drops a creation that the read has seen."""
 
     def __init__(self, table: WatchTable, watcher: Watcher, notified_id: Callable[[], int]) -> None:
         self._table = table
-        self._watcher = watcher
+        self.watcher = watcher
         self._notified_id = notified_id
         self._read_id: int | None = None
         self._held: list[tuple[WatchEvent, int]] | None = []  # None after the read
@@ -54,7 +54,7 @@ class _Watch:
         if self._held is not None:
             self._held.append((event, self._notified_id()))
         elif unseen := self._unseen(event, self._notified_id()):
-            self._watcher(unseen)
+            self.watcher(unseen)
             return
         if event.kind is EventKind.CREATED:
             self._table.arm_data(event.path, self)
@@ -65,7 +65,7 @@ class _Watch:
         for event, version_id in reversed(held or ()):
             if unseen := self._unseen(event, version_id):
                 self._table.disarm(event.path, self)
-                asyncio.get_running_loop().call_soon(self._watcher, unseen)
+                asyncio.get_running_loop().call_soon(self.watcher, unseen)
                 return
 
     def _unseen(self, event: WatchEvent, version_id: int) -> WatchEvent | None:
@@ -123,6 +123,14 @@ class OxiaWatches:
         listed.update(names)
         return names, stat
 
+    def unwatch(self, watcher: Watcher) -> None:
+        for path in self._table.remove(watcher):
+            self._forget_listing(path)
+
+    def _forget_listing(self, path: str) -> None:
+        if not self._table.has_child_watch(path):
+            self._listed.pop(path, None)
+
     async def _require_streams(self) -> None:
         if self._task is None:
             self._task = asyncio.create_task(self._follow(), name="follow Oxia's notifications")
@@ -138,6 +146,7 @@ class OxiaWatches:
             yield watch
         except BaseException:
             self._table.disarm(path, watch)
+            self._forget_listing(path)
             raise
 
     async def _follow(self) -> None:

@@ -32,6 +32,16 @@ def call_back(callback: Callable[[T], None], argument: T) -> None:
         asyncio.get_running_loop().call_exception_handler(context)
 
 
+class WatchFilter:
+    """The base class of a driver's watcher that stands in for a caller's, and is removed with it."""
+
+    watcher: Watcher
+
+
+def _owner(watcher: Watcher) -> Watcher:
+    return watcher.watcher if isinstance(watcher, WatchFilter) else watcher
+
+
 class WatchTable:
     """The pending one-shot watches of one session.
 
@@ -43,31 +53,64 @@ class WatchTable:
     def __init__(self) -> None:
         self._data: dict[str, list[Watcher]] = {}
         self._children: dict[str, list[Watcher]] = {}
+        self._paths: dict[Watcher, list[str]] = {}  # of each caller's watcher, once for each watch
 
     def __bool__(self) -> bool:
-        return bool(self._data or self._children)
+        return bool(self._paths)
+
+    def __len__(self) -> int:
+        return sum(map(len, self._paths.values()))
 
     def arm_data(self, path: str, watcher: Watcher) -> None:
+        self._paths.setdefault(_owner(watcher), []).append(path)
         self._data.setdefault(path, []).append(watcher)
 
     def arm_children(self, path: str, watcher: Watcher) -> None:
+        self._paths.setdefault(_owner(watcher), []).append(path)
         self._children.setdefault(path, []).append(watcher)
 
+    def has_child_watch(self, path: str) -> bool:
+        return path in self._children
+
     def disarm(self, path: str, watcher: Watcher) -> None:
-        """Remove a watch, if it has not fired yet."""
+        """Remove the watches of `watcher` on `path` that have not fired yet."""
+        wanted = {watcher}
         for table in (self._data, self._children):
-            if watcher in (watchers := table.get(path, [])):
-                watchers.remove(watcher)
-                if not watchers:
-                    del table[path]
+            kept = []
+            for each in table.pop(path, ()):
+                if each is watcher or _owner(each) in wanted:
+                    self._forget(path, each)
+                else:
+                    kept.append(each)
+            if kept:
+                table[path] = kept
+
+    def remove(self, watcher: Watcher) -> list[str]:
+        """Remove all watches of `watcher`, and return their paths."""
+        paths = list(dict.fromkeys(self._paths.get(watcher, ())))
+        for path in paths:
+            self.disarm(path, watcher)
+        return paths
+
+    def _forget(self, path: str, watcher: Watcher) -> None:
+        paths = self._paths[owner := _owner(watcher)]
+        paths.remove(path)
+        if not paths:
+            del self._paths[owner]
+
+    def _take(self, table: dict[str, list[Watcher]], path: str) -> Sequence[Watcher]:
+        watchers = table.pop(path, ())
+        for watcher in watchers:
+            self._forget(path, watcher)
+        return watchers
 
     def fire(self, change: Change) -> None:
         """Fire and remove every watch that `change` affects."""
         kind, path = change
-        for watcher in self._data.pop(path, ()):
+        for watcher in self._take(self._data, path):
             call_back(watcher, WatchEvent(kind, path))
         if kind is EventKind.DELETED:
-            for watcher in self._children.pop(path, ()):
+            for watcher in self._take(self._children, path):
                 call_back(watcher, WatchEvent(kind, path))
         if kind is not EventKind.CHANGED:
             parent, _ = parent_and_name(path)
@@ -75,13 +118,13 @@ class WatchTable:
 
     def fire_children(self, path: str) -> None:
         """Fire the child watches of `path` after a child was created or deleted."""
-        for watcher in self._children.pop(path, ()):
+        for watcher in self._take(self._children, path):
             call_back(watcher, WatchEvent(EventKind.CHILDREN, path))
 
     def fire_all(self, kind: EventKind | None = None) -> None:
         """Fire every watch with `kind`, or by default as if its target had changed."""
         tables = ((self._data, EventKind.CHANGED), (self._children, EventKind.CHILDREN))
-        self._data, self._children = {}, {}
+        self._data, self._children, self._paths = {}, {}, {}
         for table, changed in tables:
             for path, watchers in table.items():
                 for watcher in watchers:
@@ -90,6 +133,7 @@ class WatchTable:
     def clear(self) -> None:
         self._data.clear()
         self._children.clear()
+        self._paths.clear()
 
 
 class SessionTree(MetadataTree):
@@ -118,6 +162,14 @@ class SessionTree(MetadataTree):
 
     def on_session(self, listener: Callable[[SessionState], None]) -> None:
         self._listeners.append(listener)
+
+    @property
+    def watch_count(self) -> int:
+        """The number of watches that have neither fired nor been removed."""
+        return len(self._watches)
+
+    def unwatch(self, watcher: Watcher) -> None:
+        self._watches.remove(watcher)
 
     @property
     def outage(self) -> Outage:

@@ -296,8 +296,8 @@ class ZooKeeperTree(ZooKeeperSession):
         return await (await self._send(send, arm))
 
     def _on_event(self, event: WatchedEvent) -> None:
-        kind = _EVENT_KINDS.get(event.type)
+        kind = _EVENT_KINDS[event.type]
         if kind is EventKind.CHILDREN:
             self._watches.fire_children(event.path)
-        elif kind is not None:  # NONE means that kazoo dropped its watches; see `_on_state`
+        else:
             self._watches.fire(Change(kind, event.path))

@@ -4,7 +4,7 @@ kazoo talks to the server on its own thread. Responses, watch events and state c
 through one queue, in the order in which the server sent them. As in the other drivers, an event therefore
 arrives before a read shows the change.
 
-kazoo drops its watches when a connection breaks, but this driver keeps them. After a reconnect they fire as
+The server drops its watches with a connection, but this driver keeps them. After a reconnect they fire as
 if their targets had changed, and after a lost session they fire with LOST.
 
 A server whose data has gone back in time rejects a session without reporting it as expired. The driver
@@ -66,6 +66,29 @@ class _AbandonedSession(NamedTuple):
 
     client_id: tuple[int, bytes]
     zxid: int
+
+
+class _AnyPath:
+    """A watch table for kazoo in which all paths share their callbacks, so that it never grows."""
+
+    def __init__(self) -> None:
+        self._callbacks: set[object] = set()
+
+    def __getitem__(self, _path: str) -> set[object]:
+        return self._callbacks
+
+    def pop(self, _path: str, _default: object) -> set[object]:
+        return self._callbacks
+
+
+class _Client(KazooClient):  # type: ignore[misc] # kazoo ships no types
+    """A kazoo client that reports every event of the server, and leaves the watch table to the driver.
+
+    kazoo cannot remove a watch. The server keeps one for each path until it fires or the connection ends.
+    """
+
+    def _reset_watchers(self) -> None:
+        self._data_watchers, self._child_watchers = _AnyPath(), _AnyPath()
 
 
 class ZooKeeperSession(SessionTree):
@@ -253,7 +276,7 @@ class ZooKeeperSession(SessionTree):
             max_tries=-1, delay=0.05, backoff=2, max_jitter=0.4, max_delay=1.0, sleep_func=handler.sleep_func
         )
         try:
-            client = KazooClient(
+            client = _Client(
                 self._hosts,
                 timeout=session_s,
                 client_id=resumed,
