@@ -665,3 +665,15 @@ async def test_a_part_that_may_belong_to_an_earlier_ledger_is_not_used(was_empty
         earlier = identity_of(replace(await it.now(), creator_token=1, created_ms=1, ctime_ms=1))
         await lose_all_but_a_part(it, 0, 30, earlier if was_empty else None)
         assert (await it.accept()).entries.count == 60
+
+
+@pytest.mark.parametrize("spare", [1, 2])
+async def test_a_replacement_never_serves_unproven_entries_that_were_given_up(spare: int) -> None:
+    async with scene((1, 1, 1), 60, spare=spare) as it:
+        holder = await lose_all_but_a_part(it, 0, 30, None)
+        for other in it.cluster.bookies.keys() - {holder}:
+            it.client.chooser.report_failure(other)  # so that the holder is the first choice
+        work = evacuation_of(it.cluster, it.client, it.ensemble[0], given_up={it.ledger_id: [(0, 59)]})
+        outcome, message = (await outcomes(work, it.ledger_id))[it.ledger_id]
+        assert holder not in ledger_bookies(await it.now())
+        assert outcome is EvacuationOutcome.OK if spare > 1 else "add a writable bookie" in message
