@@ -368,11 +368,12 @@ def check_collection(name: str, value: object, expected: str = "a list") -> None
         raise IncorrectParameterError(f"{name} must be {expected}, not {type(value).__name__}")
 
 
-def payload_list(payloads: Iterable[T]) -> list[T]:
+def payload_list(payloads: Iterable[bytes | bytearray | memoryview]) -> list[bytes]:
     """Return the payloads as a list. Raises TypeError for a single payload, as `payload_bytes` would."""
     if isinstance(payloads, _STRINGS) and payloads:
         raise TypeError(f"payloads must be a list, not {type(payloads).__name__}; use append() for one")
-    return list(payloads)
+    # Each is copied before the next one is requested, because a generator may reuse its buffer.
+    return [each if type(each) is bytes else payload_bytes(each) for each in payloads]
 
 
 def payload_bytes(payload: bytes | bytearray | memoryview) -> bytes:

@@ -74,6 +74,7 @@ class BlockingLogWriter(WriterWrapper[LogWriter]):
 
     write = waiting(LogWriter.write)
     flush = waiting(LogWriter.flush)
+    wait_visible = waiting(LogWriter.wait_visible)
     wait_closed = waiting(LogWriter.wait_closed)
     end_stream = waiting(LogWriter.end_stream)
     close = waiting(LogWriter.close)

@@ -14,7 +14,7 @@ import logging
 import os
 import socket
 from collections.abc import Callable
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, suppress
 from types import TracebackType
 from typing import Self, Unpack
 from weakref import WeakSet
@@ -26,6 +26,7 @@ from bkctl.client.options import ClientOptions
 from bkctl.client.settings import ClientSettings
 from bkctl.errors import (
     BadInputError,
+    ClientClosedError,
     EntryGivenUpError,
     MetadataStoreError,
     NotFoundError,
@@ -39,6 +40,9 @@ from bkctl.metadata.api import MetadataTree, SessionState
 from bkctl.metadata.migration_guard import guard_of
 from bkctl.metadata.retry import STORE_UNAVAILABLE
 from bkctl.metadata.store import MetadataStore
+from bkctl.runtime import running_time
+from bkctl.runtime.ending import Ending, at_exit
+from bkctl.runtime.tasks import supervised
 from bkctl.streams.binding import bind_namespace, bound_uri, find_binding, is_in_same_store, require_bound_to
 from bkctl.streams.lock import WriterLock
 from bkctl.streams.positions import Positions
@@ -46,9 +50,11 @@ from bkctl.streams.reader import RETRY_S, TRANSIENT, LogReader
 from bkctl.streams.reader_state import Gap, ReaderState
 from bkctl.streams.recovery import LedgerShape, StreamLedgers
 from bkctl.streams.retention import Upkeep
+from bkctl.streams.sender import RecordSender
 from bkctl.streams.start import NEWEST, OLDEST, AtTime, AtTxid, End, Last, Start
 from bkctl.streams.store import StreamStore, no_stream_error
 from bkctl.streams.writer import LogWriter, WriterOptions
+from bkctl.streams.writer_lifetime import WriterLifetime
 
 DEFAULT_PATH = "/logs"
 LOCK_WAIT_MS = 30_000  # upstream's lockTimeoutSeconds
@@ -86,7 +92,11 @@ class LogNamespace:
         self._tree = tree
         self._shape = shape
         self.store = StreamStore(tree, path, client.settings.store_patience_ms)
-        self._writers: WeakSet[LogWriter] = WeakSet()
+        self._limit_s = client.settings.add_timeout_ms / 1000  # of each step of an end
+        self._ending = Ending(f"namespace {path}", None)
+        self._closing = asyncio.Event()
+        self._withdraw_exit: Callable[[], object] | None = None
+        self._writers: dict[WriterLifetime, None] = {}  # an ordered set, including those that are ending
         self._readers: WeakSet[LogReader] = WeakSet()
         tree.on_session(self._session_changed)
 
@@ -163,11 +173,12 @@ class LogNamespace:
             logs = cls(client_over(store, parsed), tree, path, binding, shape)
             logs.store.read_only = logs.client.read_only = read_only
             on_error.pop_all()
+        logs._withdraw_exit = at_exit(logs.close)
         return logs
 
     def _session_changed(self, state: SessionState) -> None:
         if state is SessionState.LOST:
-            for work in (self._reopen(), *(writer.session_lost() for writer in self._writers)):
+            for work in (self._reopen(), *(writer.reacquire_lock() for writer in self._writers)):
                 self.store.spawn(work)
 
     async def _reopen(self) -> None:
@@ -213,12 +224,12 @@ class LogNamespace:
             ConflictError: The stream has a writer.
         """
         self.store.require_writable()
-        lock = WriterLock(self.store, name, client_id())
+        await self._await_ending_writers(name)
+        lock = WriterLock(self.store, name, client_id(), self._limit_s)
         try:
             await Upkeep(self.store, self.client, name).delete(lock)
-        except BaseException:
+        finally:
             await lock.release()
-            raise
 
     @property
     def password(self) -> bytes:
@@ -280,17 +291,34 @@ class LogNamespace:
         self.store.require_writable()
         if create:
             await self.create(name)
-        lock = WriterLock(self.store, name, client_id())
-        await lock.acquire(wait_ms, take_over=take_over)
+        await self._await_ending_writers(name)
+        ledgers = StreamLedgers(self.store, self.client, name, shape or self._shape)
+        lock = WriterLock(self.store, name, client_id(), self._limit_s)
         try:
-            ledgers = StreamLedgers(self.store, self.client, name, shape or self._shape)
-            await ledgers.take_over(lock, accept_lost=accept_lost)
+            async with supervised(self._raise_when_closing):
+                await lock.acquire(wait_ms, take_over=take_over)
+                await ledgers.take_over(lock, accept_lost=accept_lost)
+            self._require_open()
+            sender = RecordSender(ledgers, options, first_number=self.binding.first_segment_number)
         except BaseException:
             await lock.release()
             raise
-        writer = LogWriter(ledgers, lock, options, first_number=self.binding.first_segment_number)
-        self._writers.add(writer)
-        return writer
+        lifetime = WriterLifetime(sender, ledgers, lock, self._limit_s, self._forget_writer)
+        self._writers[lifetime] = None
+        if lock.has_expired:  # while the stream was being recovered
+            self.store.spawn(lifetime.reacquire_lock())
+        return LogWriter(lifetime)
+
+    async def _await_ending_writers(self, name: str) -> None:
+        """Wait for this namespace's failed or dropped writers of a stream, whose lock is about to be free."""
+        await asyncio.sleep(0)  # the end of a dropped writer starts in the next iteration
+        for writer in list(self._writers):
+            if writer.sender.name == name and writer.ending.started:
+                with suppress(TimeoutError):
+                    await running_time.wait_for(writer.ended.wait(), self._limit_s)
+
+    def _forget_writer(self, writer: WriterLifetime) -> None:
+        self._writers.pop(writer, None)
 
     # -- reading -------------------------------------------------------------------------------------
 
@@ -396,15 +424,34 @@ class LogNamespace:
     async def close(self) -> None:
         """Close all readers, writers and connections.
 
-        Writers that are still open are abandoned: their pending records fail, and the next writer of each
-        stream completes its open segment.
+        Writers that are still open are abandoned: their acknowledged records become visible, their pending
+        records fail, and the next writer of each stream completes its open segment. Calls that wait for a
+        stream's lock raise `ClientClosedError`.
+
+        The close continues if the caller is cancelled. A namespace that is still open when its event loop or
+        the interpreter ends is closed then.
         """
-        for reader in list(self._readers):
-            await reader.close()
-        await asyncio.gather(*(writer.abandon() for writer in list(self._writers)))
-        await self.store.close()
-        await self.client.close()
+        self._closing.set()
+        await self._ending.run(self._end_handles, self.store.close, self.client.close, self._close_tree)
+
+    async def _end_handles(self) -> None:
+        for writer in self._writers:
+            writer.hurry()
+        ends = [writer.ending.wait() for writer in self._writers]
+        await asyncio.gather(*ends, *(reader.close() for reader in self._readers))
+
+    async def _close_tree(self) -> None:
+        if self._withdraw_exit is not None:
+            self._withdraw_exit()
         await self._tree.close()
+
+    def _require_open(self) -> None:
+        if self._closing.is_set():
+            raise ClientClosedError(f"namespace {self.path} is closed")
+
+    async def _raise_when_closing(self) -> None:
+        await self._closing.wait()
+        self._require_open()
 
     async def __aenter__(self) -> Self:
         return self

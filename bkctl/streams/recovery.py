@@ -16,11 +16,13 @@ from bkctl.errors import (
     IncorrectParameterError,
     NoSuchLedgerOnMetadataServerError,
     NotEnoughBookiesError,
+    NotFoundError,
     StreamTakenError,
 )
 from bkctl.formats.log_record import StoredRecord
 from bkctl.formats.log_segment import LogSegment
 from bkctl.metadata.api import SessionState
+from bkctl.metadata.retry import STORE_UNAVAILABLE
 from bkctl.runtime.timestamps import now_ms
 from bkctl.streams import transactions
 from bkctl.streams.lock import WriterLock
@@ -50,6 +52,8 @@ class StreamLedgers:
         self._versions: StreamVersions
         self._segments: list[LogSegment] = []  # only the most recent segments
         self._allocated: LedgerWriter | None = None  # the ledger of the next segment
+        self._unused: LedgerWriter | None = None  # the newest ledger, until `begin` returns it
+        self._unrecorded: list[LedgerId] = []  # unused ledgers that no later writer may find
         self._replication: ChosenReplication | None = None  # that of the newest ledger
 
     @property
@@ -134,6 +138,7 @@ class StreamLedgers:
         segment = LogSegment(writer.ledger_id, number, first_txid)
         await self._commit(transactions.start(self._paths, self._versions, segment))
         self._segments = [*self._segments[-1:], segment]
+        self._unused = None
         return segment, writer
 
     @property
@@ -175,7 +180,7 @@ class StreamLedgers:
         return True
 
     async def _new_ledger(self) -> LedgerWriter:
-        chosen, unused = await self._choose_replication(), self._versions.allocation.value
+        chosen = await self._choose_replication()
         writer = await self._client.create_ledger(
             ensemble_size=chosen.sizes.ensemble_size,
             write_quorum_size=chosen.sizes.write_quorum_size,
@@ -188,22 +193,46 @@ class StreamLedgers:
         elif self.has_shortfall:
             log.warning("stream %s: full replication resumes with ledger %d", self.name, writer.ledger_id)
         self._replication = chosen
-        try:
-            await self._commit(transactions.allocate(self._paths, self._versions, writer.ledger_id))
-        except StreamTakenError:
-            await self._delete(writer.ledger_id)  # no later writer would find it
-            raise
-        if unused is not None:
-            await self._delete(unused)
+        self._unused = writer
+        self._unrecorded.append(writer.ledger_id)
+        await self._record_allocation(writer.ledger_id)
+        self._unrecorded.remove(writer.ledger_id)
+        with suppress(*STORE_UNAVAILABLE):  # the next segment or `release` tries again
+            await self._delete_unrecorded()
         return writer
 
-    async def _delete(self, ledger_id: LedgerId) -> None:
-        try:
-            await self._client.delete_ledger(ledger_id)
-        except NoSuchLedgerOnMetadataServerError:
-            pass
-        except BkctlError as error:
-            log.warning("stream %s: cannot delete its unused ledger %d: %s", self.name, ledger_id, error)
+    async def _record_allocation(self, ledger_id: LedgerId | None) -> None:
+        """Replace the allocated ledger. Success proves that no segment has started with the previous one."""
+        previous = self._versions.allocation.value
+        await self._commit(transactions.allocate(self._paths, self._versions, ledger_id))
+        if previous is not None:
+            self._unrecorded.append(previous)
+
+    async def _delete_unrecorded(self) -> None:
+        for ledger_id in self._unrecorded.copy():
+            try:
+                await self._client.delete_ledger(ledger_id)
+            except NoSuchLedgerOnMetadataServerError:
+                pass
+            except STORE_UNAVAILABLE:
+                raise
+            except BkctlError as error:
+                log.warning("stream %s: cannot delete its unused ledger %d: %s", self.name, ledger_id, error)
+            self._unrecorded = [each for each in self._unrecorded if each != ledger_id]
+
+    async def release(self) -> None:
+        """Delete the ledgers that were created for a segment that never started."""
+        if self._unused is not None:
+            await self._unused.abort()
+        if self._unused is not None or self._unrecorded:
+            await self._store.clean_up(self._delete_unused)
+
+    async def _delete_unused(self) -> None:
+        if self._versions.allocation.value is not None:
+            # Otherwise the segment has started after all, or the ledger is left to the stream's new owner.
+            with suppress(StreamTakenError, NotFoundError):
+                await self._record_allocation(None)
+        await self._delete_unrecorded()
 
     async def _fill(self, number: int, newest: LogSegment) -> None:
         """Recreate segment `number`, which a Java writer deleted because it was empty, as an empty one.

@@ -1,6 +1,7 @@
 """Lists, reads and updates the nodes of a namespace's streams in the metadata store."""
 
 import asyncio
+import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Sequence
 from contextlib import suppress
 from functools import partial
@@ -11,6 +12,7 @@ from bkctl.errors import (
     BkctlError,
     ConflictError,
     CorruptDataError,
+    MetadataLostError,
     NodeExistsError,
     NoNodeError,
     NotFoundError,
@@ -24,7 +26,8 @@ from bkctl.formats.log_segment import LogSegment, is_segment_name
 from bkctl.metadata.api import CreateOp, MetadataTree, Op, Watcher
 from bkctl.metadata.api import Node as StoredNode
 from bkctl.metadata.clock import store_time_ms
-from bkctl.metadata.retry import STORE_UNAVAILABLE, RetryPolicy
+from bkctl.metadata.retry import RETRY_DELAY_S, STORE_UNAVAILABLE, RetryPolicy
+from bkctl.runtime.backoff import Backoff
 from bkctl.runtime.batches import batched
 from bkctl.runtime.tasks import cancel, map_concurrently
 from bkctl.streams.segments import sorted_segments
@@ -32,8 +35,11 @@ from bkctl.streams.transactions import VERSION, Change, StreamPaths, StreamVersi
 from bkctl.types import LedgerId, Versioned
 
 _READS_AT_ONCE = 128
+_CLEAN_UP_PAUSE_S_MAX = 2.0
 _HOME = "<default>"
 _LISTINGS_MAX = 20  # a listing is repeated if a segment is completed while it is read
+
+log = logging.getLogger(__name__)
 
 T = TypeVar("T")
 
@@ -70,7 +76,9 @@ class StreamStore:
         self.tree = tree
         self.root = root
         self.read_only = False  # set for a read-only context
-        self.locks: set[str] = set()  # lock nodes of this process's writers
+        self.locks: dict[str, object] = {}  # the lock nodes that this session uses, with their locks
+        self.joins: set[asyncio.Task[Any]] = set()  # the creations of lock nodes that are in flight
+        self._is_closed = False
         self._tasks: set[asyncio.Task[None]] = set()
         self._timeout_ms = timeout_ms
 
@@ -91,14 +99,33 @@ class StreamStore:
         """Wait until the store may be available again after a connection or session error."""
         await RetryPolicy(self.tree, self._timeout_ms).wait(error)
 
-    def spawn(self, work: Coroutine[Any, Any, None]) -> None:
+    def spawn(self, work: Coroutine[Any, Any, None]) -> "asyncio.Task[None]":
         """Run `work` in a background task, which `close` cancels."""
         task = asyncio.create_task(work)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
+        return task
+
+    async def clean_up(self, work: Callable[[], Awaitable[None]]) -> None:
+        """Repeat `work` until it succeeds or the store is closed, even if the caller stops waiting."""
+        if not self._is_closed:
+            await asyncio.shield(self.spawn(self._repeat(work)))
+
+    async def _repeat(self, work: Callable[[], Awaitable[None]]) -> None:
+        backoff = Backoff(RETRY_DELAY_S, _CLEAN_UP_PAUSE_S_MAX)
+        with suppress(MetadataLostError):  # the tree is closed
+            while True:
+                await self.tree.connected()
+                try:
+                    await work()
+                    return
+                except BkctlError as error:
+                    log.info("namespace %s: repeating a clean-up: %s", self.root, error)
+                await asyncio.sleep(backoff.take())
 
     async def close(self) -> None:
-        await cancel(self._tasks)
+        self._is_closed = True
+        await cancel([*self._tasks, *self.joins])
 
     # -- streams -------------------------------------------------------------------------------------
 

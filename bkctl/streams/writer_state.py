@@ -112,12 +112,15 @@ class WriterState:
         self.segment: LogSegment | None = None  # the open segment
         self.last: tuple[int, StoredRecord] | None = None  # its last stored entry id and record
         self.unseen = False  # whether readers cannot see the last entry yet
+        self.stored_count = 0  # of this writer's records, where a record set counts as one
+        self.visible_count = 0  # of those that every new reader sees
         self.roll_requested = False  # whether the next record starts a new segment
         self._codec = codec
         self._segment_bytes = segment_bytes
         self._segment_ms = segment_ms
         self._begun_ms = 0
         self._position = 0
+        self._packed_txid = 0  # of the last record in an entry
         self._segment_size = 0
         self._sets: dict[int, int] = {}  # buffered record sets: record number → member count
         self._sent: deque[_Entry] = deque()
@@ -159,7 +162,7 @@ class WriterState:
     def take_set(self, payloads: Sequence[bytes], txid: int | None, now_ms: int, outcome: Any) -> None:
         """Buffer records as one atomic record set; see `take_many`."""
         txid = self._checked(txid, now_ms, set_bytes(payloads))
-        number = self._given + len(self.buffer.outcomes)
+        number = self.submitted_count
         self.take_many((pack_set(payloads, self._codec),), txid, now_ms, outcome)
         self._sets[number] = len(payloads)
 
@@ -183,6 +186,11 @@ class WriterState:
         if txid < last:
             raise BadInputError(f"transaction id {txid} is lower than the stream's last one, {last}")
         return txid
+
+    @property
+    def submitted_count(self) -> int:
+        """The value of `stored_count` once all records so far are stored."""
+        return self._given + len(self.buffer.outcomes)
 
     @property
     def busy(self) -> bool:
@@ -251,6 +259,7 @@ class WriterState:
             else:
                 records = pack_records(payloads[start:end], txids[start:end], position)
             self._position += slots
+            self._packed_txid = txid
             self._sent.append(_Entry(first, before + end, slots, self._position, txid, len(records)))
             self._sent_bytes += len(records)
             made.append(seal(records, self._codec))
@@ -268,6 +277,7 @@ class WriterState:
         self._sent_bytes -= stored_bytes
         self.buffer.waiting_bytes -= stored_bytes
         newest = entries[-1]
+        self.stored_count = newest.end
         self.last = last_entry_id, StoredRecord(newest.slots - 1, meta_of(newest.position), newest.txid, b"")
         self.unseen = True
         return chain.from_iterable(map(self._placed, entries, count(first_entry_id)))
@@ -296,12 +306,16 @@ class WriterState:
         if not self.unseen or self.last is None:
             return None
         self.unseen = False
-        return seal(control_record(self.last[1].txid, self._position), self._codec)
+        return self.control_entry()
+
+    def control_entry(self) -> bytes:
+        """Return a control entry that may follow all entries so far, even if some are in flight."""
+        return seal(control_record(self._packed_txid, self._position), self._codec)
 
     def end(self) -> bytes:
         """Return the end-of-stream entry. All records must be stored."""
         assert not self.busy
-        self.buffer.last_txid = TXID_MAX
+        self.buffer.last_txid = self._packed_txid = TXID_MAX
         return seal(end_record(self._position), self._codec)
 
     def ended(self, entry_id: int) -> None:

@@ -62,7 +62,7 @@ class SimClient:
     def __init__(self, ledgers: LedgerWorld, loop: SimLoop) -> None:
         self._ledgers = ledgers
         self._loop = loop
-        self.settings = SimpleNamespace(store_patience_ms=None)
+        self.settings = SimpleNamespace(store_patience_ms=None, add_timeout_ms=5_000)
         self.metadata: Any = None
 
     async def travel(self) -> None:
@@ -121,6 +121,8 @@ class SimClient:
 
 
 class SimWriter:
+    writable = True
+
     def __init__(self, ledgers: LedgerWorld, loop: SimLoop, ledger_id: LedgerId, ledger: _Ledger) -> None:
         self.ledger_id = ledger_id
         self._ledgers = ledgers

@@ -514,10 +514,11 @@ def test_the_count_includes_an_open_segment_and_is_unknown_until_a_record_is_con
             await writer.append_many([b"a", b"b"])
             await asyncio.sleep(1)
             assert await count("s") == 9
-        abandoned = await logs.writer("abandoned")
+        abandoned = await logs.writer("abandoned", options=WriterOptions(visible_after_ms=60_000))
         assert await count("abandoned") == 0
         await abandoned.append_many([b"a", b"b"])
-        await abandoned.abandon()
         assert await count("abandoned") is None
+        await abandoned.abandon()
+        assert await count("abandoned") == 2
 
     play(program)
