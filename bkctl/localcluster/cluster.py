@@ -39,7 +39,7 @@ from bkctl.runtime import running_time
 from bkctl.runtime.backoff import Backoff
 from bkctl.runtime.memory_limit import find_memory_limit
 from bkctl.runtime.tasks import cancel, run_all
-from bkctl.security.child_process import child_bkctl
+from bkctl.security.child_process import ChildProcess, child_bkctl
 
 BOOKIES_MAX = 100
 READY_TIMEOUT_S = 90.0
@@ -52,12 +52,21 @@ _RESERVE_MIB = 170  # a bookie with the default settings accepts adds only if th
 _MIB_PER_BOOKIE = 24  # what its first start allocates, at least
 _PORTS = range(10_000, 32_768)  # ephemeral ports start at 32768 on Linux and at 49152 elsewhere
 
+Confine = Callable[[ChildProcess], ChildProcess]
+"""Adapts a bookie's command and environment. The command chooses its process group, and gets no session."""
+
 
 class LocalBookie:
     """One bookie process, which can be restarted after it exits."""
 
     def __init__(
-        self, number: int, directory: Path, port: int, metadata_uri: str, lost_after_s: int | None
+        self,
+        number: int,
+        directory: Path,
+        port: int,
+        metadata_uri: str,
+        lost_after_s: int | None,
+        confine: Confine | None,
     ) -> None:
         self.number = number
         self.port = port
@@ -67,6 +76,7 @@ class LocalBookie:
         self._conf = bookie_conf(directory)
         self._metadata_uri = metadata_uri
         self._lost_after_s = lost_after_s
+        self._confine = confine
         self._process: asyncio.subprocess.Process | None = None
         self._drain: asyncio.Task[None] | None = None
 
@@ -114,6 +124,8 @@ class LocalBookie:
         self._data.mkdir(parents=True, exist_ok=True)
         began = time.monotonic()
         child = child_bkctl(self._words(count), None)
+        if self._confine is not None:
+            child = self._confine(child)
         with self.log_path.open("ab") as log:
             self._process = await asyncio.create_subprocess_exec(
                 *child.arguments,
@@ -121,7 +133,7 @@ class LocalBookie:
                 stdin=asyncio.subprocess.DEVNULL,
                 stdout=asyncio.subprocess.PIPE,
                 stderr=log,
-                start_new_session=True,
+                start_new_session=self._confine is None,
             )
         try:
             async with running_time.timeout(READY_TIMEOUT_S):
@@ -187,7 +199,7 @@ class LocalBookie:
             willing = False
             self.signal(signal.SIGKILL)
             await self._process.wait()
-        if self._drain is not None:
+        if self._drain is not None and not self._drain.cancelled():  # as it is after an interrupted stop
             await self._drain
         return willing
 
@@ -199,16 +211,23 @@ class LocalCluster:
     """
 
     def __init__(
-        self, directory: Path, ports: list[int], report: Callable[[str], None], *, lost_after_s: int | None
+        self,
+        directory: Path,
+        ports: list[int],
+        report: Callable[[str], None],
+        *,
+        lost_after_s: int | None,
+        confine: Confine | None = None,
     ) -> None:
         self.directory = directory
         self.metadata_uri = f"sqlite://{directory / 'metadata.db'}"
-        self.bookies = [
-            LocalBookie(number, directory, port, self.metadata_uri, lost_after_s)
-            for number, port in enumerate(ports, 1)
-        ]
         self._lost_after_s = lost_after_s
+        self._confine = confine
         self._report = report
+        self.bookies = [self._new_bookie(number, port) for number, port in enumerate(ports, 1)]
+
+    def _new_bookie(self, number: int, port: int) -> LocalBookie:
+        return LocalBookie(number, self.directory, port, self.metadata_uri, self._lost_after_s, self._confine)
 
     def _require_space(self) -> None:
         """Raise BadInputError if a new cluster would be read-only. An existing one can still be read."""
@@ -220,10 +239,11 @@ class LocalCluster:
                 " free; free some space, or use another disk, for example through TMPDIR"
             )
 
-    async def _init_metadata(self) -> set[str]:
-        """Create the metadata store unless it exists, and return the bookies that have a cookie."""
+    async def prepare(self) -> set[str]:
+        """Check the free space, create a missing metadata store, and return the bookies with a cookie."""
         from bkctl.client.factory import open_store
 
+        self._require_space()
         store = await open_store(self.metadata_uri, create=True)
         try:
             return set(await store.cookies.list())
@@ -232,8 +252,7 @@ class LocalCluster:
 
     async def start(self) -> None:
         """Start the bookies. Raises BookieStartError, and leaves running those that have started."""
-        self._require_space()
-        with_cookie = await self._init_metadata()
+        with_cookie = await self.prepare()
         starting = []
         for bookie in self.bookies:
             # Without any cookie the store is the likelier cause, which the bookies report themselves.
@@ -289,8 +308,7 @@ class LocalCluster:
             raise BadInputError(f"a local cluster has at most {BOOKIES_MAX} bookies")
         taken = {bookie.port for bookie in self.bookies}  # that of a stopped bookie appears to be free
         port = next(each for each in free_ports(len(taken) + 1) if each not in taken)
-        number = len(self.bookies) + 1
-        self.bookies.append(LocalBookie(number, self.directory, port, self.metadata_uri, self._lost_after_s))
+        self.bookies.append(self._new_bookie(len(self.bookies) + 1, port))
         return self.bookies[-1]
 
     async def _supervise(self, bookie: LocalBookie, changed: Callable[[], None]) -> None:

@@ -52,8 +52,7 @@ class Standalone:
     def write_conf(self) -> None:
         """Create the directory and the configuration file, unless they exist. Raises BadInputError."""
         advice = "set XDG_DATA_HOME to another directory"
-        if found := _SYNTAX.search(str(self.directory)):
-            raise BadInputError(f"cannot use {self.directory}, because it contains {found[0]!r}; {advice}")
+        require_plain_path(self.directory, advice)
         settings = {
             "metadataServiceUri": self.metadata_uri,
             "journalDirectories": self.directory / "journal",
@@ -102,6 +101,12 @@ class Standalone:
             except MetadataStoreError as error:
                 raise BookieStartError(str(error), BookieExitCode.METADATA) from error
         return ""
+
+
+def require_plain_path(directory: Path, advice: str) -> None:
+    """Raise BadInputError if a setting or a metadata URI would misread this path."""
+    if found := _SYNTAX.search(str(directory)):
+        raise BadInputError(f"cannot use {directory}, because it contains {found[0]!r}; {advice}")
 
 
 def used_directories(settings: BookieSettings) -> list[str]:

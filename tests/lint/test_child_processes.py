@@ -13,6 +13,7 @@ _STARTERS = (
 _OTHER_PROGRAMS = {
     "bench/processes.py", "cli/commands/man/app.py", "cli/commands/repl/pager.py", "doctor/clock.py",
     "client/ensemble/rack_script.py", "operations/bookies/restart_command.py", "storage/rocksdb/process.py",
+    "testing/reaper.py", "testing/sandbox.py",
 }  # fmt: skip
 
 
@@ -25,6 +26,7 @@ def test_no_other_module_runs_the_interpreter():
         "security/child_process.py",
         "storage/rocksdb/process.py",  # an index process, which is not a command
         "cli/commands/generate/app.py",  # checks the path for a systemd unit
+        "testing/sandbox.py",  # the reaper, which is not a command
     }
 
 

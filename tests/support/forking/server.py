@@ -26,6 +26,7 @@ from tests.support.forking.proxy import NOT_FORKED, inherited_state
 _RARELY_USED = (
     "bkctl.tui",
     "bkctl.bench",
+    "bkctl.testing",
     "bkctl.security.kerberos",
     "bkctl.native.",
     "bkctl.cli.commands.top",
