@@ -72,7 +72,8 @@ async def measure(ledgers: int, outstanding: int, adds: int, write_quorum: int) 
     store = await MetadataStore.open("memory://", create=True, tree=MemoryTree(MemoryStore()))
     client = BookKeeper.over(store, ClientSettings())
     digester = Digester(DigestType.CRC32C, b"")
-    shared = {name: getattr(client, name) for name in ("copies", "turn", "rounds") if hasattr(client, name)}
+    names = "copies", "turn", "rounds", "counters"
+    shared = {name: getattr(client, name) for name in names if hasattr(client, name)}
     writers = [
         LedgerWriter(LedgerId(number), Versioned(metadata, 0), digester, **shared, **client._shared)
         for number in range(ledgers)

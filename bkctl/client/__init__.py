@@ -21,6 +21,7 @@ if TYPE_CHECKING:
     from bkctl.client.bookkeeper import BookKeeper
     from bkctl.client.reader import LedgerReader
     from bkctl.client.settings import ClientSettings
+    from bkctl.client.statistics import ClientStatistics, Latencies, OperationStatistics
     from bkctl.client.writer import LedgerWriter
     from bkctl.client.writer_adv import LedgerWriterAdv
 
@@ -31,9 +32,12 @@ __all__ = [
     "BlockingLedgerWriterAdv",
     "BookKeeper",
     "ClientSettings",
+    "ClientStatistics",
+    "Latencies",
     "LedgerReader",
     "LedgerWriter",
     "LedgerWriterAdv",
+    "OperationStatistics",
 ]
 
 _MODULES = {
@@ -43,9 +47,12 @@ _MODULES = {
     "BlockingLedgerWriterAdv": "blocking",
     "BookKeeper": "bookkeeper",
     "ClientSettings": "settings",
+    "ClientStatistics": "statistics",
+    "Latencies": "statistics",
     "LedgerReader": "reader",
     "LedgerWriter": "writer",
     "LedgerWriterAdv": "writer_adv",
+    "OperationStatistics": "statistics",
 }
 
 

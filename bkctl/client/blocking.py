@@ -22,6 +22,7 @@ from bkctl.client.wrappers import (
     Forwarded,
     Wrapper,
     WriterWrapper,
+    immediate,
     iterating,
     opening,
     releasing,
@@ -238,6 +239,7 @@ class BlockingBookKeeper(Wrapper[BookKeeper], Closeable):
     recover_ledger = waiting(BookKeeper.recover_ledger)
     fence_ledger = waiting(BookKeeper.fence_ledger)
     delete_ledger = waiting(BookKeeper.delete_ledger)
+    statistics = immediate(BookKeeper.statistics)
 
     def create_ledger(self, **options: Unpack[LedgerOptions]) -> BlockingLedgerWriter:
         """Create a ledger and open it for writing.

@@ -28,6 +28,7 @@ from bkctl.client.reader import LedgerReader, reject_unfinished_import
 from bkctl.client.recovery import OnProgress, RecoveryReport, RecoveryRun
 from bkctl.client.repair.backfill import Backfill
 from bkctl.client.settings import ClientSettings
+from bkctl.client.statistics import ClientCounters, ClientStatistics
 from bkctl.client.transport.handshake import credentials_of
 from bkctl.client.transport.pool import BookiePool
 from bkctl.client.write.batcher import AddBatcher
@@ -129,6 +130,7 @@ class BookKeeper:
             "chooser": self.chooser,
             "settings": settings,
         }
+        self.counters = ClientCounters()
         self.copies = Backfill(pool, metadata.ledgers, self.chooser, settings)
         self.turn = AddBatcher(settings.lagging_bytes_max)
         self.rounds = SharedTimer(settings.add_timeout_ms / 1000 / CHECKS_PER_TIMEOUT)
@@ -194,6 +196,13 @@ class BookKeeper:
             credentials=credentials_of(settings),
         )
         return cls(metadata, pool, settings)
+
+    def statistics(self) -> ClientStatistics:
+        """Return a snapshot of the client's statistics.
+
+        The call never waits. Any thread may make it, also after `close`.
+        """
+        return self.counters.snapshot(self.chooser.failures)
 
     # -- creating --------------------------------------------------------------------------------
 
@@ -328,6 +337,7 @@ class BookKeeper:
             copies=self.copies,
             turn=self.turn,
             rounds=self.rounds,
+            counters=self.counters,
             **self._shared,
         )
         self._writers.add(writer)
@@ -454,7 +464,7 @@ class BookKeeper:
         self, ledger_id: LedgerId, metadata: Versioned[LedgerMetadata], digester: Digester
     ) -> LedgerReader:
         self._require_open()
-        reader = LedgerReader(ledger_id, metadata, digester, **self._shared)
+        reader = LedgerReader(ledger_id, metadata, digester, counters=self.counters, **self._shared)
         self._readers.add(reader)
         return reader
 

@@ -21,6 +21,7 @@ from bkctl.client.read.ranges import RangeReader
 from bkctl.client.read.read_ahead import ReadAhead
 from bkctl.client.read.tail import Tail, TailPosition
 from bkctl.client.settings import ClientSettings
+from bkctl.client.statistics import ClientCounters, count_error
 from bkctl.client.transport.pool import BookiePool
 from bkctl.errors import (
     BookieHandleNotAvailableError,
@@ -107,6 +108,7 @@ class LedgerReader:
         ledgers: LedgerManager,
         chooser: BookieWatcher,
         settings: ClientSettings,
+        counters: ClientCounters | None = None,
     ) -> None:
         self.ledger_id = ledger_id
         self._metadata = metadata
@@ -114,6 +116,7 @@ class LedgerReader:
         self._pool = pool
         self._ledgers = ledgers
         self._settings = settings
+        self._meter = (counters or ClientCounters()).reads
         self._schedule = RoundRobinSchedule.of(metadata.value)
         self._lac = INVALID_ENTRY_ID
         self._entry_bytes = 0  # average size of recent entries, for sizing batches
@@ -249,7 +252,7 @@ class LedgerReader:
         if first == last and not self._stopped:
             if self._dispatcher is None:
                 self._dispatcher = ReadDispatcher(
-                    self.metadata, self._segments, self._advance, self._finish_read
+                    self.metadata, self._segments, self._advance, self._finish_read, self._meter
                 )
             return [await self._dispatcher.read(first)]
         if last - first < self._batch_entries and self._batch_end(first, last) == last:
@@ -351,8 +354,9 @@ class LedgerReader:
     async def _read_prefix(self, first: int, last: int) -> Sequence[bytes]:
         """Read one or more entries from `first` on, in one round trip and within `read_batch_bytes`."""
         before, entry_ids = self.metadata, entry_ids_between(first, self._batch_end(first, last))
+        began_ns = self._meter.now_ns()
         read = await self._segments.read_prefix(before.segment_at(entry_ids[0]).ensemble, entry_ids)
-        return await self._check_batch(before, read)
+        return await self._check_batch(before, read, began_ns)
 
     def _extent_of(self, batch: Sequence[bytes]) -> Extent:
         last = read_header(batch[-1])
@@ -378,13 +382,19 @@ class LedgerReader:
     async def _read_batch(self, ids: Sequence[int]) -> Sequence[bytes]:
         """Read entries of one segment. The ids must be ascending."""
         before, entry_ids = self.metadata, cast("Sequence[EntryId]", ids)
+        began_ns = self._meter.now_ns()
         read = await self._segments.read(before.segment_at(entry_ids[0]).ensemble, entry_ids)
-        return await self._check_batch(before, read)
+        return await self._check_batch(before, read, began_ns)
 
-    async def _finish_read(self, before: LedgerMetadata, read: SegmentRead) -> list[Entry]:
-        return self._digester.unpack(Entry, await self._check_batch(before, read))
+    async def _finish_read(self, before: LedgerMetadata, read: SegmentRead, began_ns: int) -> list[Entry]:
+        is_final = len(read.entry_ids) == 1  # the dispatcher retries each entry of a failed group
+        return self._digester.unpack(
+            Entry, await self._check_batch(before, read, began_ns, is_final=is_final)
+        )
 
-    async def _check_batch(self, before: LedgerMetadata, read: SegmentRead) -> Sequence[bytes]:
+    async def _check_batch(
+        self, before: LedgerMetadata, read: SegmentRead, began_ns: int, *, is_final: bool = True
+    ) -> Sequence[bytes]:
         """Return the entries of a read, which is retried if its ensemble has changed since `before`."""
         entry_ids = read.entry_ids
         first, last = entry_ids[0], entry_ids[-1]
@@ -400,8 +410,12 @@ class LedgerReader:
                 )
                 read = await self._segments.read(ensemble, entry_ids)
         if read.error is not None:
+            if is_final:
+                count_error(self._meter, self._explained(read.error, read.failed_entry_id))
             raise self._explained(read.error, read.failed_entry_id)
-        self._entry_bytes = max(1, self._digester.payload_bytes(read.verified()) // len(entry_ids))
+        size = self._digester.payload_bytes(read.verified())
+        self._meter.record(began_ns, len(read.entry_ids), size)
+        self._entry_bytes = max(1, size // len(entry_ids))
         self._advance(read.last_add_confirmed)
         return read.verified()
 
@@ -450,7 +464,7 @@ class LedgerReader:
             return self._lac
         coverage = await self._query_lac()
         if coverage.state is not Coverage.COVERED:
-            raise _read_failure(self.ledger_id, coverage.error)
+            raise self._lac_failure(coverage.error)
         self._advance(coverage.last_add_confirmed)
         return self._lac
 
@@ -474,7 +488,7 @@ class LedgerReader:
                 self._advance(coverage.last_add_confirmed)
                 break
             if not self._is_outage(coverage.error):
-                raise _read_failure(self.ledger_id, coverage.error)
+                raise self._lac_failure(coverage.error)
             await self._back_off(coverage.error)
         self._in_outage = False
 
@@ -528,7 +542,7 @@ class LedgerReader:
                 else:
                     failure = lac
         if not responded:
-            raise _read_failure(self.ledger_id, failure)
+            raise self._lac_failure(failure)
         return self._lac
 
     async def _lac_responses(self) -> AsyncGenerator[tuple[BookieIndex, EntryId | BookKeeperError], None]:
@@ -595,8 +609,18 @@ class LedgerReader:
             raise self._closed_error()
         self._advance(poll.lac)
         if poll.error is not None:
-            raise _read_failure(self.ledger_id, poll.error)
-        return PollResult(self._lac, poll.entry if entry_id <= self._lac else None)
+            raise self._lac_failure(poll.error)
+        if poll.entry is None or entry_id > self._lac:
+            return PollResult(self._lac, None)
+        self._meter.count += 1  # without a latency, because the poll has waited for the writer
+        self._meter.bytes += len(poll.entry.payload)
+        return PollResult(self._lac, poll.entry)
+
+    def _lac_failure(self, cause: BookKeeperError | None) -> BookKeeperError:
+        """Count a failed read of the last add confirmed, and return the error for the caller."""
+        error = _read_failure(self.ledger_id, cause)
+        count_error(self._meter, error)
+        return error
 
     def tail(self, first: int = FIRST_ENTRY_ID) -> AsyncGenerator[Entry, None]:
         """Iterate over entries as they are confirmed, until the ledger is closed or deleted.

@@ -13,7 +13,7 @@ import inspect
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
 from contextlib import AbstractAsyncContextManager
 from types import GenericAlias, TracebackType
-from typing import TYPE_CHECKING, Any, Concatenate, Generic, Never, ParamSpec, Self, TypeVar, get_args
+from typing import TYPE_CHECKING, Any, Concatenate, Generic, Never, ParamSpec, Self, TypeVar, cast, get_args
 
 from bkctl.client.loop_thread import LoopThread
 
@@ -82,6 +82,11 @@ class Forwarded(property, Generic[T]):
 def waiting(method: _AsyncMethod[P, T]) -> _Method[P, T]:
     """Derive a method that waits for the result."""
     return _derived(method, LoopThread.wait)
+
+
+def immediate(method: Callable[Concatenate[Any, P], T]) -> _Method[P, T]:
+    """Derive a thread-safe method, which runs on the caller's thread, also after a close."""
+    return _derived(method, lambda _loop, result: cast(T, result))
 
 
 def releasing(method: _AsyncMethod[P, None]) -> _Method[P, None]:

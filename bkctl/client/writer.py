@@ -29,6 +29,7 @@ from bkctl.client.ensemble.actions import ActionRunner
 from bkctl.client.ensemble.bookie_watcher import BookieWatcher
 from bkctl.client.repair.backfill import Backfill
 from bkctl.client.settings import ClientSettings
+from bkctl.client.statistics import ClientCounters, count_error
 from bkctl.client.transport.append_queue import AppendQueue, WriterCallbacks
 from bkctl.client.transport.pool import BookiePool, LedgerChannels
 from bkctl.client.write.batcher import AddBatcher, Route
@@ -110,6 +111,7 @@ class LedgerWriter:
         rounds: SharedTimer,
         settings: ClientSettings,
         deferred_sync: bool = False,
+        counters: ClientCounters | None = None,
     ) -> None:
         self.ledger_id = ledger_id
         self._digester = digester
@@ -130,6 +132,8 @@ class LedgerWriter:
         )
         self._payload_bytes_max = digester.payload_bytes_max(settings.frame_bytes_max)
         self._pending = self._adds.pending
+        self._counters = counters or ClientCounters()
+        self._counted_ensemble = self._adds.ensemble
         self._loop = asyncio.get_running_loop()
         self._actions = ActionRunner(
             self._adds,
@@ -142,7 +146,9 @@ class LedgerWriter:
         )
         self._guard = self._actions.guard
         steps = WriterCallbacks(partial(self._guard, self._flush), self._send_failed, self._wake_waiters)
-        self._appends = AppendQueue(self._loop, self._adds.fast_path, digester, turn.joined, steps)
+        self._appends = AppendQueue(
+            self._loop, self._adds.fast_path, digester, turn.joined, steps, self._counters.adds
+        )
         self._appends.payload_bytes_max = self._payload_bytes_max
         self._channels = LedgerChannels(pool, ledger_id, self, self._appends)
         self._flow_control = FlowControl(self._appends, self._adds, self._channels, settings)
@@ -291,7 +297,8 @@ class LedgerWriter:
         appends.payloads.extend(payloads)  # type: ignore[arg-type]  # all are bytes by now
         appends.payload_bytes += size
         last = self._pending.last_pushed + len(appends.payloads)
-        appends.calls.append((last, outcome, first if single else (first, last)))
+        began_ns = appends.meter.submit(count := len(payloads), size)
+        appends.calls.append((last, outcome, first if single else (first, last), began_ns, count, size))
         return outcome
 
     def _too_large(self, size: int) -> IncorrectParameterError:
@@ -439,6 +446,9 @@ class LedgerWriter:
                 case EnsembleChanged():
                     self._appends.routes = None
                     first, ensemble = action.first_entry_id, action.ensemble
+                    if ensemble != self._counted_ensemble:  # otherwise a bookie was reinstated
+                        self._counted_ensemble = ensemble
+                        self._counters.ensemble_changes += 1
                     log.info("ledger %d: ensemble from entry %d: %s", self.ledger_id, first, ensemble)
                     self._monitor.timeouts.resent_to(action.resent_to, self._loop.time())
                 case ChooseReplacements():
@@ -498,7 +508,10 @@ class LedgerWriter:
             self._flow_control.wake()
 
     def _fail_outcomes(self, error: BkctlError) -> None:
-        for outcome in self._appends.drain():
+        meter = self._appends.meter
+        pending, outcomes = meter.pending, self._appends.drain()
+        count_error(meter, error, pending - meter.pending)
+        for outcome in outcomes:
             if not outcome.done():
                 outcome.set_exception(error)
 

@@ -48,7 +48,8 @@ class LedgerWriterAdv(LedgerWriter):
         self._perform(self._add, (payload,), entry_id)
         assert entry_id is not None
         outcome: Outcome = self._loop.create_future()
-        insort(self._appends.calls, (entry_id, outcome, entry_id), key=itemgetter(0))
+        call = entry_id, outcome, entry_id, self._appends.meter.submit(1, len(payload)), 1, len(payload)
+        insort(self._appends.calls, call, key=itemgetter(0))
         if self.closed:  # the writer failed during this add
             assert self._adds.error is not None
             self._fail_outcomes(self._adds.error)

@@ -10,6 +10,7 @@ enum { FEW_ENTRIES = 32, FEW_BYTES = 64 * 1024 };
 typedef struct {
     PyObject_HEAD
     FastPath *path;
+    Meter *meter;
     PyObject *payloads, *calls, *joined; /* lists */
     PyObject *event_loop, *digester, *steps, *ledger_id, *routes;
     long long payload_bytes, payload_bytes_max, entries_max, bytes_max;
@@ -19,15 +20,16 @@ typedef struct {
 static PyObject *new_queue(PyTypeObject *type, PyObject *arguments, PyObject *keywords)
 {
     const Names *names = PyType_GetModuleState(type);
-    PyObject *event_loop, *path, *digester, *joined, *steps;
+    PyObject *event_loop, *path, *digester, *joined, *steps, *meter;
     (void)keywords;
-    if (!PyArg_ParseTuple(arguments, "OO!OO!O:AppendQueue", &event_loop, names->path_type, &path, &digester, &PyList_Type,
-                          &joined, &steps))
+    if (!PyArg_ParseTuple(arguments, "OO!OO!OO!:AppendQueue", &event_loop, names->path_type, &path, &digester, &PyList_Type,
+                          &joined, &steps, names->meter_type, &meter))
         return NULL;
     AppendQueue *self = (AppendQueue *)PyType_GenericAlloc(type, 0);
     if (!self)
         return NULL;
     self->path = (FastPath *)Py_NewRef(path);
+    self->meter = (Meter *)Py_NewRef(meter);
     self->joined = Py_NewRef(joined);
     self->event_loop = Py_NewRef(event_loop);
     self->digester = Py_NewRef(digester);
@@ -60,6 +62,7 @@ static void deallocate(AppendQueue *self)
     PyTypeObject *type = Py_TYPE((PyObject *)self);
     PyObject_GC_UnTrack(self);
     Py_CLEAR(self->path);
+    Py_CLEAR(self->meter);
     Py_CLEAR(self->payloads);
     Py_CLEAR(self->calls);
     Py_CLEAR(self->joined);
@@ -94,13 +97,16 @@ static PyObject *take(AppendQueue *self, PyObject *payload)
     if (size < 0 || size > self->payload_bytes_max || !PyList_Size(self->joined) || !has_capacity(self))
         return Py_NewRef(Py_None);
     PyObject *module = PyType_GetModule(Py_TYPE((PyObject *)self));
-    PyObject *outcome = outcome_of_entry(module, self->event_loop, self->path->pending->last_pushed + waiting + 1);
+    Batch add = {self->meter->submitted_ns, 1, size};
+    PyObject *outcome = outcome_of_entry(module, self->event_loop, self->path->pending->last_pushed + waiting + 1, add);
     if (!outcome || (!waiting && PyList_Append(self->joined, (PyObject *)self) < 0)
         || PyList_Append(self->calls, outcome) < 0 || PyList_Append(self->payloads, payload) < 0) {
         Py_XDECREF(outcome);
         return NULL;
     }
     self->payload_bytes += size;
+    self->meter->pending++;
+    self->meter->pending_bytes += size;
     return outcome;
 }
 
@@ -193,19 +199,60 @@ static int run_waiting(const Names *names, PyObject *event_loop, PyObject *waiti
     return failed ? -1 : 0;
 }
 
-/* Resolve the future of a call that Python code queued, after the earlier outcomes in `waiting`. Return 1 if all its
- * entries are at or before `last`, 0 if not, or -1 on error. */
-static int settle_future(const Names *names, AppendQueue *self, PyObject *call, long long last, PyObject *waiting)
+/* Acknowledged adds that are not recorded yet. Those that began together are recorded at once, even across ledgers. */
+typedef struct {
+    Meter *meter;
+    Batch batch;
+} Acknowledged;
+
+/* Record the collected adds. Return -1 on error. */
+static int record_acknowledged(Acknowledged *adds)
 {
-    long long last_of_call;
+    Batch batch = adds->batch;
+    if (!batch.count)
+        return 0;
+    adds->batch.count = adds->batch.bytes = 0;
+    adds->meter->pending -= batch.count;
+    adds->meter->pending_bytes -= batch.bytes;
+    return record_batch(adds->meter, batch);
+}
+
+/* Collect the adds of one call. Return -1 on error. */
+static int collect(Acknowledged *adds, Meter *meter, Batch batch)
+{
+    if ((adds->meter != meter || adds->batch.began_ns != batch.began_ns) && record_acknowledged(adds) < 0)
+        return -1;
+    adds->meter = meter;
+    adds->batch = (Batch){batch.began_ns, adds->batch.count + batch.count, adds->batch.bytes + batch.bytes};
+    return 0;
+}
+
+/* An item of `calls`, with borrowed references. `result` is NULL if the future is an outcome. */
+typedef struct {
+    long long last;
     PyObject *future, *result;
-    if (!PyTuple_Check(call) || !PyArg_ParseTuple(call, "LOO:settle", &last_of_call, &future, &result)) {
-        if (!PyErr_Occurred())
-            PyErr_SetString(PyExc_TypeError, "settle: expected an outcome or a tuple");
+    Batch batch;
+} Call;
+
+/* Return -1 on error. */
+static int parse_call(const Names *names, PyObject *item, Call *call)
+{
+    if ((PyObject *)Py_TYPE(item) == names->outcome_type) {
+        *call = (Call){entry_of(item), item, NULL, batch_of(item)};
+        return 0;
+    }
+    if (!PyTuple_Check(item)) {
+        PyErr_SetString(PyExc_TypeError, "calls: expected an outcome or a tuple");
         return -1;
     }
-    if (last_of_call > last)
-        return 0;
+    int parsed = PyArg_ParseTuple(item, "LOOLLL:calls", &call->last, &call->future, &call->result, &call->batch.began_ns,
+                                  &call->batch.count, &call->batch.bytes);
+    return parsed ? 0 : -1;
+}
+
+/* Resolve the future of a call that Python code queued, after the earlier outcomes in `waiting`. Return -1 on error. */
+static int settle_future(const Names *names, AppendQueue *self, PyObject *future, PyObject *result, PyObject *waiting)
+{
     PyObject *done = PyObject_CallMethodObjArgs(future, names->done, NULL);
     int is_done = done ? PyObject_IsTrue(done) : -1;
     Py_XDECREF(done);
@@ -220,21 +267,21 @@ static int settle_future(const Names *names, AppendQueue *self, PyObject *call, 
 
 /* Resolve the calls whose entries are at or before `last`. Outcomes whose callbacks still have to run are appended to
  * `waiting`. Return 0, or -1 on error. */
-static int settle_calls(const Names *names, AppendQueue *self, long long last, PyObject *waiting)
+static int settle_calls(const Names *names, AppendQueue *self, long long last, PyObject *waiting, Acknowledged *adds)
 {
     Py_ssize_t completed = 0;
     for (; completed < PyList_Size(self->calls); completed++) {
-        PyObject *call = Py_NewRef(PyList_GetItem(self->calls, completed));
-        int is_acked;
-        if ((PyObject *)Py_TYPE(call) != names->outcome_type)
-            is_acked = settle_future(names, self, call, last, waiting);
-        else if ((is_acked = entry_of(call) <= last) && settle_entry(call, waiting) < 0)
-            is_acked = -1;
-        Py_DECREF(call);
-        if (is_acked < 0)
+        PyObject *item = PyList_GetItem(self->calls, completed);
+        Call call;
+        if (parse_call(names, item, &call) < 0)
             return -1;
-        if (!is_acked)
+        if (call.last > last)
             break;
+        Py_INCREF(item);
+        int settled = call.result ? settle_future(names, self, call.future, call.result, waiting) : settle_entry(item, waiting);
+        Py_DECREF(item);
+        if (settled < 0 || collect(adds, self->meter, call.batch) < 0)
+            return -1;
     }
     return completed ? PyList_SetSlice(self->calls, 0, completed, NULL) : 0;
 }
@@ -244,7 +291,8 @@ static PyObject *settle(AppendQueue *self, PyObject *last_entry_id)
     const Names *names = PyType_GetModuleState(Py_TYPE((PyObject *)self));
     long long last = PyLong_AsLongLong(last_entry_id);
     PyObject *waiting = last == -1 && PyErr_Occurred() ? NULL : PyList_New(0);
-    int failed = !waiting || settle_calls(names, self, last, waiting) < 0
+    Acknowledged adds = {0};
+    int failed = !waiting || settle_calls(names, self, last, waiting, &adds) < 0 || record_acknowledged(&adds) < 0
                  || run_waiting(names, self->event_loop, waiting) < 0;
     Py_XDECREF(waiting);
     return failed ? NULL : PyBool_FromLong(self->awaited);
@@ -254,6 +302,7 @@ PyObject *settle_appends(PyObject *module, PyObject *arguments)
 {
     const Names *names = PyModule_GetState(module);
     PyObject *appends, *acked, *waiting = NULL, *awaited = NULL, *event_loop = NULL;
+    Acknowledged adds = {0};
     if (!PyArg_ParseTuple(arguments, "O!O!:settle_appends", &PyDict_Type, &appends, &PyList_Type, &acked)
         || !(waiting = PyList_New(0)) || !(awaited = PyList_New(0)))
         goto failed;
@@ -270,12 +319,12 @@ PyObject *settle_appends(PyObject *module, PyObject *arguments)
         AppendQueue *self = (AppendQueue *)PyDict_GetItemWithError(appends, ledger_id);
         if (!self && !PyErr_Occurred())
             PyErr_SetObject(PyExc_KeyError, ledger_id);
-        if (!self || !is_append_queue(names, (PyObject *)self) || settle_calls(names, self, last, waiting) < 0
+        if (!self || !is_append_queue(names, (PyObject *)self) || settle_calls(names, self, last, waiting, &adds) < 0
             || (self->awaited && PyList_Append(awaited, (PyObject *)self) < 0))
             goto failed;
         event_loop = self->event_loop;
     }
-    if (run_waiting(names, event_loop, waiting) < 0)
+    if (record_acknowledged(&adds) < 0 || run_waiting(names, event_loop, waiting) < 0)
         goto failed;
     Py_DECREF(waiting);
     return awaited;
@@ -293,10 +342,13 @@ static PyObject *drain(AppendQueue *self, PyObject *unused)
     PyObject *futures = PyList_New(0);
     (void)unused;
     for (Py_ssize_t i = 0; futures && i < count; i++) {
-        PyObject *call = PyList_GetItem(self->calls, i);
-        PyObject *future = (PyObject *)Py_TYPE(call) == names->outcome_type ? call : PyTuple_GetItem(call, 1);
-        if (!future || PyList_Append(futures, future) < 0)
-            Py_CLEAR(futures);
+        Call call;
+        if (parse_call(names, PyList_GetItem(self->calls, i), &call) < 0 || PyList_Append(futures, call.future) < 0) {
+            Py_DECREF(futures);
+            return NULL;
+        }
+        self->meter->pending -= call.batch.count;
+        self->meter->pending_bytes -= call.batch.bytes;
     }
     if (futures && PyList_SetSlice(self->calls, 0, count, NULL) < 0)
         Py_CLEAR(futures);
@@ -314,6 +366,7 @@ static PyMethodDef methods[] = {
 #define MEMBER(name, kind, flags) {#name, kind, offsetof(AppendQueue, name), flags, NULL}
 static PyMemberDef members[] = {
     MEMBER(path, T_OBJECT, READONLY),
+    MEMBER(meter, T_OBJECT, READONLY),
     MEMBER(payloads, T_OBJECT, READONLY),
     MEMBER(calls, T_OBJECT, READONLY),
     MEMBER(joined, T_OBJECT, READONLY),

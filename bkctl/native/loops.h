@@ -48,7 +48,7 @@ typedef struct {
     PyObject *copy_context_function, *outcome_type, *run_callbacks_function; /* of outcome.c */
     PyObject *acks_type, *adds_type, *path_type, *pending_type; /* of fast_path.c */
     PyObject *append_queue_type; /* of append_queue.c */
-    PyObject *ledger_state_type, *located_fetch_type, *read_cache_type, *record_index_type;
+    PyObject *ledger_state_type, *located_fetch_type, *meter_type, *read_cache_type, *record_index_type;
 } Names;
 #undef DECLARE
 
@@ -76,6 +76,21 @@ typedef struct {
     AckCounts *acks;
     PyObject *index_of, *stored_below, *blocks, *new_block; /* a dict, a list, a dict, a tuple subclass */
 } FastPath;
+
+/* A client's counters, documented in client/statistics.py. */
+typedef struct {
+    PyObject ob_base;
+    PyObject *latencies, *record_latency, *errors;
+    long long count, bytes, pending, pending_bytes, submitted_ns;
+} Meter;
+
+/* Operations that began together. */
+typedef struct {
+    long long began_ns, count, bytes;
+} Batch;
+
+/* Implement Meter.record. Return -1 on error. */
+int record_batch(Meter *meter, Batch batch);
 
 /* A ledger's state on a bookie, documented in native/ledger_state.py. */
 typedef struct {
@@ -122,7 +137,10 @@ PyObject *stripes_of(PyObject *frames, long long first_entry_id, Py_ssize_t ense
 PyObject *add_next(const Names *names, FastPath *path, PyObject *digester, PyObject *payloads);
 
 /* Return a new outcome for the add of this entry, or NULL on error. See outcome.c. */
-PyObject *outcome_of_entry(PyObject *module, PyObject *event_loop, long long entry_id);
+PyObject *outcome_of_entry(PyObject *module, PyObject *event_loop, long long entry_id, Batch add);
+
+/* Return the `add` with which an entry's outcome was created. */
+Batch batch_of(PyObject *outcome);
 
 /* Resolve an entry's outcome as acknowledged, and append it to `waiting` if it has callbacks. Return -1 on error. */
 int settle_entry(PyObject *outcome, PyObject *waiting);
@@ -252,7 +270,7 @@ int entry_matches_crc(const unsigned char *entry, Py_ssize_t size);
 int records_inside(const Py_buffer *arena, const int64_t *positions, const int64_t *sizes, Py_ssize_t count, Py_ssize_t *total);
 
 extern PyType_Spec append_queue_spec, bucket_counts_spec, record_buffer_spec, ledger_state_spec, outcome_spec,
-    read_cache_spec, record_index_spec;
+    meter_spec, read_cache_spec, record_index_spec;
 
 PyObject *add_few(PyObject *module, PyObject *arguments);
 PyObject *copy_records(PyObject *module, PyObject *records);

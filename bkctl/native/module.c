@@ -89,6 +89,7 @@ static int initialize(PyObject *module)
         || add_type(module, &append_queue_spec, &names->append_queue_type) < 0
         || add_type(module, &bucket_counts_spec, NULL) < 0
         || add_type(module, &ledger_state_spec, &names->ledger_state_type) < 0
+        || add_type(module, &meter_spec, &names->meter_type) < 0
         || add_type(module, &read_cache_spec, &names->read_cache_type) < 0
         || add_type(module, &record_buffer_spec, NULL) < 0
         || add_type(module, &record_index_spec, &names->record_index_type) < 0)
@@ -116,6 +117,7 @@ static int traverse(PyObject *module, visitproc visit, void *arg)
     VISIT(copy_context_function)
     VISIT(ledger_state_type)
     VISIT(located_fetch_type)
+    VISIT(meter_type)
     VISIT(outcome_type)
     VISIT(path_type)
     VISIT(pending_type)
@@ -136,6 +138,7 @@ static int clear(PyObject *module)
     CLEAR(copy_context_function)
     CLEAR(ledger_state_type)
     CLEAR(located_fetch_type)
+    CLEAR(meter_type)
     CLEAR(outcome_type)
     CLEAR(path_type)
     CLEAR(pending_type)

@@ -20,6 +20,8 @@ typedef struct {
     PyObject *future;             /* created on demand */
     PyObject *weak_references;
     long long distance; /* if `first` is NULL, the entry id */
+    long long began_ns; /* of an add, as is `payload_bytes` */
+    uint32_t payload_bytes;
     char state;
     char blocking; /* _asyncio_future_blocking, which `await` sets for the task */
 } Outcome;
@@ -413,12 +415,21 @@ PyObject *new_outcome(PyObject *module, PyObject *loop)
     return (PyObject *)self;
 }
 
-PyObject *outcome_of_entry(PyObject *module, PyObject *event_loop, long long entry_id)
+PyObject *outcome_of_entry(PyObject *module, PyObject *event_loop, long long entry_id, Batch add)
 {
     Outcome *self = (Outcome *)new_outcome(module, event_loop);
-    if (self)
+    if (self) {
         self->distance = entry_id;
+        self->began_ns = add.began_ns;
+        self->payload_bytes = (uint32_t)add.bytes;
+    }
     return (PyObject *)self;
+}
+
+Batch batch_of(PyObject *outcome)
+{
+    const Outcome *self = (Outcome *)outcome;
+    return (Batch){self->began_ns, 1, self->payload_bytes};
 }
 
 long long entry_of(PyObject *outcome)

@@ -11,6 +11,7 @@ from collections.abc import Callable, Coroutine, Iterator, Sequence
 from typing import Any
 
 from bkctl.client.read.ranges import RangeReader
+from bkctl.client.statistics import Meter
 from bkctl.errors import BookKeeperError
 from bkctl.native import loop
 from bkctl.quorum.reads import Entry, SegmentRead, ids_on, replica_orders
@@ -21,7 +22,7 @@ from bkctl.types import INVALID_ENTRY_ID, BookieId, BookieIndex, EntryId, Ledger
 _GROUP_ENTRIES_MAX = 32
 
 Waiters = dict[EntryId, list[asyncio.Future[Entry]]]
-Fallback = Callable[[Waiters, LedgerMetadata, Coroutine[Any, Any, SegmentRead]], None]
+Fallback = Callable[[Waiters, LedgerMetadata, Coroutine[Any, Any, SegmentRead], int], None]
 
 
 class _Group:
@@ -30,7 +31,7 @@ class _Group:
     `waiters` holds the entries without a response, until the group becomes slow and `late` is set.
     """
 
-    __slots__ = ("_reads", "before", "ensemble", "found", "index", "late", "slow_at", "waiters")
+    __slots__ = ("_reads", "before", "began_ns", "ensemble", "found", "index", "late", "slow_at", "waiters")
 
     def __init__(
         self,
@@ -46,6 +47,7 @@ class _Group:
         self.index = index
         self.waiters = waiters
         self.slow_at = 0.0
+        self.began_ns = 0
         self.late: asyncio.Future[Any] | None = None  # resolves to the remaining responses, or to an error
         # The remaining responses; None if pending.
         self.found: dict[EntryId, bytes | BookKeeperError | None] = {}
@@ -72,18 +74,20 @@ class CoalescedReader:
         segments: RangeReader,
         confirmed: Callable[[EntryId], None],
         fallback: Fallback,
+        meter: Meter,
     ) -> None:
         """Create a reader.
 
         Args:
             confirmed: Called when an entry carries a higher LAC than the entries before it.
             fallback: Called for entries that need the general read path, with their waiters, the metadata by
-                which the bookie was chosen, and the coroutine that continues the read.
+                which the bookie was chosen, the coroutine that continues the read, and its start time.
         """
         self.metadata = metadata
         self._segments = segments
         self._confirmed = confirmed
         self._fallback = fallback
+        self._meter = meter
         self._loop = asyncio.get_running_loop()
         self._lac = INVALID_ENTRY_ID  # the highest LAC seen so far
         self.unanswered: dict[_Group, None] = {}  # oldest first
@@ -103,7 +107,9 @@ class CoalescedReader:
             ensemble = before.segment_at(entry_ids[0]).ensemble
             if self._segments.settings.parallel_reads:
                 waiters = {entry_id: wanted[entry_id] for entry_id in entry_ids}
-                self._fallback(waiters, before, self._segments.read(ensemble, entry_ids))
+                self._fallback(
+                    waiters, before, self._segments.read(ensemble, entry_ids), self._meter.now_ns()
+                )
                 continue
             avoid, near = self._segments.quarantined(ensemble), self._segments.chooser.local_indexes(ensemble)
             for some in self._split(entry_ids):
@@ -140,6 +146,7 @@ class CoalescedReader:
     def _send(self, group: _Group) -> None:
         bookie_id, entry_ids = group.ensemble[group.index], [*group.waiters]
         group.slow_at = self._loop.time() + self._segments.slow_s
+        group.began_ns = self._meter.now_ns()
         self.unanswered[group] = None
         self._busy[bookie_id] += len(entry_ids)
         if self._timer is None:
@@ -175,6 +182,7 @@ class CoalescedReader:
         if bad:
             bodies = tuple(body for entry_id, body in responses if entry_id not in bad)
         settle_reads(group.waiters, digester.unpack(Entry, bodies))
+        self._meter.record(group.began_ns, len(bodies), digester.payload_bytes(bodies))
         if lac > self._lac:
             self._lac = EntryId(lac)
             self._confirmed(self._lac)
@@ -191,12 +199,12 @@ class CoalescedReader:
         del self.unanswered[group]
         self._busy[group.ensemble[group.index]] -= len(group.waiters)
         reading = self._segments.read(group.ensemble, [*group.waiters])
-        self._fallback(group.waiters, group.before, reading)
+        self._fallback(group.waiters, group.before, reading, group.began_ns)
 
     def _fall_back(self, group: _Group, waiters: Waiters, response: Any) -> None:
         """Continue on the general read path; see `RangeReader.resume` for `response`."""
         reading = self._segments.resume(group.ensemble, [*waiters], group.index, response)
-        self._fallback(waiters, group.before, reading)
+        self._fallback(waiters, group.before, reading, group.began_ns)
 
     # -- slow bookies ----------------------------------------------------------------------------
 

@@ -8,6 +8,7 @@ from collections.abc import Callable, Coroutine
 from typing import Any
 
 from bkctl.client.read.ranges import RangeReader
+from bkctl.client.statistics import Meter
 from bkctl.client.transport.channel import BookieChannel
 from bkctl.quorum.reads import Entry, SegmentRead, replica_orders, verified_entry
 from bkctl.types import INVALID_ENTRY_ID, BookieIndex, EntryId, LedgerMetadata
@@ -24,7 +25,7 @@ class DirectRead:
     The object is reused for the next read, until a read has to fall back.
     """
 
-    __slots__ = ("_reads", "before", "entry_id", "future", "index", "late", "response", "slow_at")
+    __slots__ = ("_reads", "before", "began_ns", "entry_id", "future", "index", "late", "response", "slow_at")
 
     def __init__(self, reads: "DirectReader") -> None:
         self._reads = reads
@@ -33,6 +34,7 @@ class DirectRead:
         self.index = BookieIndex(0)
         self.future: asyncio.Future[Entry] | None = None
         self.slow_at = 0.0
+        self.began_ns = 0
         self.response: Any = None  # the response, in the form that RangeReader.resume accepts
         self.late: asyncio.Future[Any] | None = None  # resolves to the response of a slow bookie
 
@@ -72,6 +74,7 @@ class DirectReader:
         segments: RangeReader,
         confirmed: Callable[[EntryId], None],
         fallback: Callable[[DirectRead], None],
+        meter: Meter,
     ) -> None:
         """Create a reader.
 
@@ -87,6 +90,7 @@ class DirectReader:
         self._slow_s = segments.slow_s
         self._confirmed = confirmed
         self._fallback = fallback
+        self._meter = meter
         self._loop = asyncio.get_running_loop()
         self._lac = INVALID_ENTRY_ID  # the highest LAC seen so far
         self._current = DirectRead(self)
@@ -130,6 +134,7 @@ class DirectReader:
         read.index, channel = self._targets[entry_id % len(self._targets)]
         read.before, read.entry_id, read.future = self._before, entry_id, future
         read.slow_at = self._loop.time() + self._slow_s
+        read.began_ns = self._meter.now_ns()
         try:
             channel.request_entry(self._ledger_id, entry_id, read.on_response, read.take)
         except Exception:  # the client was closed, or an internal error occurred
@@ -162,6 +167,7 @@ class DirectReader:
     def settle(self, read: DirectRead, entry: Entry) -> None:
         """Complete a read with its entry, and report the entry's LAC."""
         future, read.future = read.future, None
+        self._meter.record(read.began_ns, 1, len(entry.payload))
         if entry[2] > self._lac:
             self._lac = entry.last_add_confirmed
             self._confirmed(self._lac)

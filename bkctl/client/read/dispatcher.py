@@ -13,6 +13,7 @@ from typing import Any
 from bkctl.client.read.coalesced import CoalescedReader, Waiters
 from bkctl.client.read.direct import DirectRead, DirectReader
 from bkctl.client.read.ranges import RangeReader
+from bkctl.client.statistics import Meter
 from bkctl.errors import BookKeeperError
 from bkctl.native.outcome import new_outcome
 from bkctl.quorum.reads import Entry, SegmentRead
@@ -20,7 +21,7 @@ from bkctl.types import EntryId, LedgerMetadata
 
 _RELEASE_AGAIN_S = 0.1
 
-Finish = Callable[[LedgerMetadata, SegmentRead], Awaitable[list[Entry]]]
+Finish = Callable[[LedgerMetadata, SegmentRead, int], Awaitable[list[Entry]]]
 
 
 class ReadDispatcher:
@@ -32,18 +33,20 @@ class ReadDispatcher:
         segments: RangeReader,
         confirmed: Callable[[EntryId], None],
         finish: Finish,
+        meter: Meter,
     ) -> None:
         """Create a dispatcher.
 
         Args:
             confirmed: Called when an entry carries a higher LAC.
             finish: Retries the entries of a read that have moved to other bookies, and returns all entries
-                or raises. Its first argument is the metadata with which the read started.
+                or raises. It also gets the metadata and the time with which the read started.
+            meter: Counts the reads that do not need `finish`.
         """
         self._finish = finish
         self._parallel = segments.settings.parallel_reads
-        self._direct = DirectReader(metadata, segments, confirmed, self._resume)
-        self._coalesced = CoalescedReader(metadata, segments, confirmed, self._wait_for)
+        self._direct = DirectReader(metadata, segments, confirmed, self._resume, meter)
+        self._coalesced = CoalescedReader(metadata, segments, confirmed, self._wait_for, meter)
         self._sequential = False  # the last iteration had one read, and no other was in flight
         self._loop = asyncio.get_running_loop()
         self._wanted: Waiters = {}
@@ -93,20 +96,25 @@ class ReadDispatcher:
 
     def _resume(self, direct: DirectRead) -> None:
         assert direct.future is not None
-        self._wait_for({direct.entry_id: [direct.future]}, direct.before, self._direct.resume(direct))
+        waiters = {direct.entry_id: [direct.future]}
+        self._wait_for(waiters, direct.before, self._direct.resume(direct), direct.began_ns)
 
     def _wait_for(
-        self, waiters: Waiters, before: LedgerMetadata, reading: Coroutine[Any, Any, SegmentRead]
+        self,
+        waiters: Waiters,
+        before: LedgerMetadata,
+        reading: Coroutine[Any, Any, SegmentRead],
+        began_ns: int,
     ) -> None:
-        task = self._loop.create_task(self._settle(waiters, before, reading))
+        task = self._loop.create_task(self._settle(waiters, before, reading, began_ns))
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
     async def _settle(
-        self, waiters: Waiters, before: LedgerMetadata, reading: Awaitable[SegmentRead]
+        self, waiters: Waiters, before: LedgerMetadata, reading: Awaitable[SegmentRead], began_ns: int
     ) -> None:
         try:
-            entries = await self._finish(before, await reading)
+            entries = await self._finish(before, await reading, began_ns)
         except Exception as error:  # even an internal error must not leave callers waiting forever
             self._fail(waiters, error)
             return

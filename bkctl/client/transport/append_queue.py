@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, NamedTuple
 
+from bkctl.client.statistics import Meter
 from bkctl.errors import BookKeeperError
 from bkctl.formats.entry import Digester
 from bkctl.native import loop
@@ -32,8 +33,9 @@ class AppendQueue:
     Attributes:
         payloads: The payloads appended in this event loop iteration. Their total size is `payload_bytes`.
         joined: The batcher's list of all queues that have payloads to send.
-        calls: The calls that await acknowledgement, in entry order, as tuples of last entry id, future and
-            result. The compiled `take` stores a single object that holds all three.
+        calls: The calls that await acknowledgement, in entry order, as tuples of last entry id, future,
+            result, and the arguments of `Meter.record`. The compiled `take` stores a single object instead.
+        meter: The client's counters of adds, in which all `calls` are pending.
         routes: The current bookies of each stripe, or None if the writer has to look them up first.
         lagging: Whether a bookie was too far behind at the last check.
         awaited: Whether a caller is blocked by backpressure.
@@ -41,7 +43,7 @@ class AppendQueue:
 
     __slots__ = (
         "awaited", "bytes_max", "calls", "digester", "entries_max", "event_loop", "joined", "lagging",
-        "ledger_id", "path", "payload_bytes", "payload_bytes_max", "payloads", "routes", "steps",
+        "ledger_id", "meter", "path", "payload_bytes", "payload_bytes_max", "payloads", "routes", "steps",
     )  # fmt: skip
 
     def __init__(
@@ -51,12 +53,14 @@ class AppendQueue:
         digester: Digester,
         joined: "list[AppendQueue]",
         steps: WriterCallbacks,
+        meter: Meter,
     ) -> None:
         self.event_loop = event_loop
         self.path = path
         self.digester = digester
         self.joined = joined
         self.steps = steps
+        self.meter = meter
         self.ledger_id = path.adds.ledger_id
         self.payloads: list[bytes] = []
         self.calls: list[Any] = []
@@ -86,24 +90,42 @@ class AppendQueue:
         self.payload_bytes += len(payload)
         entry_id = self.path.pending.last_pushed + len(self.payloads)
         outcome = self.event_loop.create_future()
-        self.calls.append((entry_id, outcome, entry_id))
+        self.calls.append((entry_id, outcome, entry_id, self.meter.submitted_ns, 1, len(payload)))
+        self.meter.pending += 1
+        self.meter.pending_bytes += len(payload)
         return outcome
 
     def settle(self, last: int) -> bool:
         """Complete the futures of all calls up to entry `last`, and return `awaited`."""
-        settled = 0
-        for last_entry_id, outcome, result in self.calls:
+        settled = batch_ns = batch_entries = batch_bytes = 0
+        for last_entry_id, outcome, result, began_ns, entries, size in self.calls:
             if last_entry_id > last:
                 break
             settled += 1
             if not outcome.done():
                 outcome.set_result(result)
+            if began_ns != batch_ns:
+                self._record(batch_ns, batch_entries, batch_bytes)
+                batch_ns, batch_entries, batch_bytes = began_ns, 0, 0
+            batch_entries += entries
+            batch_bytes += size
+        self._record(batch_ns, batch_entries, batch_bytes)
         del self.calls[:settled]
         return self.awaited
 
+    def _record(self, began_ns: int, entries: int, size: int) -> None:
+        if entries:
+            self.meter.pending -= entries
+            self.meter.pending_bytes -= size
+            self.meter.record(began_ns, entries, size)
+
     def drain(self) -> "list[asyncio.Future[Any]]":
         """Remove and return the futures of all pending calls, so that the writer can fail them."""
-        futures = [outcome for _, outcome, _ in self.calls]
+        futures = []
+        for _, outcome, _, _, entries, size in self.calls:
+            futures.append(outcome)
+            self.meter.pending -= entries
+            self.meter.pending_bytes -= size
         self.calls.clear()
         return futures
 

@@ -191,6 +191,7 @@ def attach_writer(
         copies=client.copies,
         turn=client.turn,
         rounds=client.rounds,
+        counters=client.counters,
         settings=client.settings,
     )
 

@@ -13,6 +13,7 @@ from bkctl.client.write.batcher import FEW_BYTES, FEW_ENTRIES, Route
 from bkctl.formats.entry import Digester
 from bkctl.quorum.adds import LedgerAdds
 from bkctl.quorum.pending import entries_in
+from bkctl.runtime.histogram import Histogram
 from bkctl.types import BookieId, DigestType, EntryId, LedgerId, LedgerMetadata, Segment, Versioned
 
 A, B, C, D = (BookieId(name) for name in "abcd")
@@ -28,7 +29,8 @@ def _ledger(
     adds.add_next([b"zero"])
     assert [adds.stored_next(bookie_id, 0, 0) for bookie_id in ensemble] == [-1, 0, -1]
     adds.watched = True
-    appends = loops.AppendQueue(asyncio.get_running_loop(), adds.fast_path, DIGESTER, joined, ())
+    meter = loops.Meter(Histogram())
+    appends = loops.AppendQueue(asyncio.get_running_loop(), adds.fast_path, DIGESTER, joined, (), meter)
     appends.payload_bytes_max, appends.entries_max, appends.bytes_max = 1000, 5, 1000
     appends.routes = (Route(frozenset(ensemble), ()),)
     joined.append(None)
@@ -57,7 +59,7 @@ async def test_callbacks_run_in_the_order_of_the_entries(loops: Any) -> None:
     """Calls for several entries have a plain future."""
     appends, heard, many = _ledger(loops, []), list[Any](), asyncio.get_running_loop().create_future()
     outcomes = [appends.take(b"1")]
-    appends.calls.append((3, many, (2, 3)))
+    appends.calls.append((3, many, (2, 3), appends.meter.submit(2, 2), 2, 2))
     appends.payloads.extend([b"2", b"3"])
     outcomes += [many, appends.take(b"4")]
     for outcome in outcomes:
@@ -171,7 +173,7 @@ async def test_an_unreferenced_ledger_is_freed(loops: Any) -> None:
 
     owner, joined = Owner(), list[Any]()
     made = _ledger(loops, joined)
-    owner.appends = loops.AppendQueue(made.event_loop, made.path, DIGESTER, joined, (owner,))  # type: ignore[attr-defined]
+    owner.appends = loops.AppendQueue(made.event_loop, made.path, DIGESTER, joined, (owner,), made.meter)  # type: ignore[attr-defined]
     owner.appends.take(b"x")  # type: ignore[attr-defined]
     gone = weakref.ref(owner)
     del owner

@@ -17,6 +17,7 @@ from bkctl.quorum.add_pipeline import ACCEPTING_ADDS, WriterState
 from bkctl.quorum.adds import LedgerAdds
 from bkctl.quorum.pending import entries_in
 from bkctl.quorum.schedule import RoundRobinSchedule
+from bkctl.runtime.histogram import Histogram
 from bkctl.types import BookieId, DigestType, EntryId, LedgerId, LedgerMetadata, Segment, Versioned
 
 BOOKIES = tuple(map(BookieId, "abcdefghi"))
@@ -63,7 +64,8 @@ class _History:
 
     def add(self) -> None:
         payloads = [self.rng.randbytes(self.rng.randrange(9)) for _ in range(self.rng.choice([1, 2, 16]))]
-        appends, blocks = self.loops.AppendQueue(None, self.batched.fast_path, DIGESTER, [], ()), {}
+        meter = self.loops.Meter(Histogram())
+        appends, blocks = self.loops.AppendQueue(None, self.batched.fast_path, DIGESTER, [], (), meter), {}
         ensemble, count = self.batched.ensemble, self.schedule.stripe_count
         appends.routes = tuple(Route(frozenset(ensemble[i::count]), ()) for i in range(count))
         appends.payloads.extend(payloads)
