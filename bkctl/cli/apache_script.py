@@ -6,7 +6,7 @@ Source: upstream's command groups in tools/ledger and tools/stream, and the name
 from collections.abc import Sequence
 from itertools import pairwise
 
-SCRIPT = "Apache BookKeeper's bin/bkctl"
+from bkctl.cli.summaries import SCRIPT
 
 EQUIVALENTS = {
     "autorecovery listunderreplicated": "autorecovery list",

@@ -15,12 +15,11 @@ import typer
 from typer.core import TyperCommand, TyperGroup
 
 from bkctl import __version__
-from bkctl.cli.apache_script import SCRIPT
 from bkctl.cli.conventions import apply_conventions
 from bkctl.cli.option_checks import WORDS_KEY
 from bkctl.cli.option_groups import expand_option_groups
 from bkctl.cli.options import END_OF_INHERITED, add_shared_options
-from bkctl.cli.summaries import SUMMARIES
+from bkctl.cli.summaries import SCRIPT, SUMMARIES
 from bkctl.cli.traits import Function, traits_of
 from bkctl.cli.verbs import equivalents_of, remark_on, resolve_alias, suggest
 
