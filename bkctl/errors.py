@@ -89,6 +89,10 @@ class RecordsGoneError(NotFoundError):
     """The records that a stream reader would return next were truncated or deleted."""
 
 
+class PositionBeyondEndError(NotFoundError):
+    """A stream has never reached the position at which a reader starts. It may have been created again."""
+
+
 class CorruptDataError(BkctlError):
     """Data read from disk, the network or the metadata store does not conform to its format."""
 

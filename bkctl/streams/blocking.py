@@ -123,8 +123,10 @@ class BlockingLogReader(Wrapper[LogReader], Closeable):
         return self._wrapped.name
 
     position: Forwarded[Dlsn] = Forwarded(LogReader.position)
+    ended: Forwarded[bool] = Forwarded(LogReader.ended)
     gaps: Forwarded[list[Gap]] = Forwarded(LogReader.gaps)
 
+    poll = waiting(LogReader.poll)
     close = releasing(LogReader.close)
 
     def __iter__(self) -> Iterator[LogRecord]:
@@ -162,6 +164,7 @@ class BlockingPositions(Wrapper[Positions]):
 
     oldest = waiting(Positions.oldest)
     newest = waiting(Positions.newest)
+    unconfirmed_end = waiting(Positions.unconfirmed_end)
     last = waiting(Positions.last)
     back = waiting(Positions.back)
     at_txid = waiting(Positions.at_txid)
@@ -204,6 +207,7 @@ class BlockingLogNamespace(Wrapper[LogNamespace], Closeable):
     password: Forwarded[bytes] = Forwarded(LogNamespace.password)
 
     create = waiting(LogNamespace.create)
+    streams = waiting(LogNamespace.streams)
     delete = waiting(LogNamespace.delete)
     commit = waiting(LogNamespace.commit)
     truncate = waiting(LogNamespace.truncate)

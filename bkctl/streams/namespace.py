@@ -46,8 +46,9 @@ from bkctl.runtime.tasks import supervised
 from bkctl.streams.binding import bind_namespace, bound_uri, find_binding, is_in_same_store, require_bound_to
 from bkctl.streams.lock import WriterLock
 from bkctl.streams.positions import Positions
-from bkctl.streams.reader import RETRY_S, TRANSIENT, LogReader
+from bkctl.streams.reader import LogReader
 from bkctl.streams.reader_state import Gap, ReaderState
+from bkctl.streams.record_source import RETRY_S, TRANSIENT
 from bkctl.streams.recovery import LedgerShape, StreamLedgers
 from bkctl.streams.retention import Upkeep
 from bkctl.streams.sender import RecordSender
@@ -92,6 +93,7 @@ class LogNamespace:
         self._tree = tree
         self._shape = shape
         self.store = StreamStore(tree, path, client.settings.store_patience_ms)
+        self.store.first_segment_number = binding.first_segment_number
         self._limit_s = client.settings.add_timeout_ms / 1000  # of each step of an end
         self._ending = Ending(f"namespace {path}", None)
         self._closing = asyncio.Event()
@@ -212,6 +214,22 @@ class LogNamespace:
                 "create it with Apache DistributedLog"
             )
         return await self.store.create(name)
+
+    async def streams(self, directory: str = "") -> list[str]:
+        """List the streams of the namespace.
+
+        Args:
+            directory: Only list the streams below this name. For example, `eu` selects `eu/orders`.
+
+        Returns:
+            The full names of the streams at any depth, sorted.
+
+        Raises:
+            NotFoundError: The directory does not exist.
+        """
+        if directory := directory.strip("/"):
+            log_binding.check_name(directory)
+        return sorted([name async for names in self.store.streams(directory) for name in names])
 
     async def delete(self, name: str) -> None:
         """Delete a stream with all its records and subscribers.

@@ -25,6 +25,7 @@ from bkctl.streams.segments import (
     with_txid,
 )
 from bkctl.streams.store import StreamStore
+from bkctl.streams.stream_end import CONFIRMATION_MS, StreamEnd, UnconfirmedEnd
 from bkctl.types import EntryId
 
 _ENTRIES_BACK = 16  # entries per read when scanning backwards; each has up to about 1 MB
@@ -56,6 +57,7 @@ class Positions:
         self, store: StreamStore, client: BookKeeper, name: str, password: bytes, *, follows: bool = False
     ) -> None:
         self._name = name
+        self._end = StreamEnd(store, client, name, password)
         self._segments = partial(store.segments, name)
         self._open = partial(client.open_ledger_no_recovery, password=password, follows=follows)
 
@@ -73,6 +75,18 @@ class Positions:
             return Dlsn(newest.number + 1, 0, 0)
         async with await self._open(newest.ledger_id) as reader:
             return Dlsn(newest.number, reader.last_add_confirmed + 1, 0)
+
+    async def unconfirmed_end(self, wait_ms: float = CONFIRMATION_MS) -> UnconfirmedEnd | None:
+        """Check whether a killed or stalled writer has left records that readers and lookups may not see.
+
+        Args:
+            wait_ms: The time that the holder of the stream's lock gets to confirm the records that are stored
+                now, in milliseconds. The call returns as soon as it does.
+
+        Returns:
+            Where those records begin, or None if there are none or their writer is making progress.
+        """
+        return await self._end.unconfirmed(wait_ms)
 
     async def at_txid(self, txid: int) -> Dlsn:
         """Find the first record whose transaction id is at least `txid`.

@@ -75,6 +75,7 @@ class StreamStore:
     def __init__(self, tree: MetadataTree, root: str, timeout_ms: float | None) -> None:
         self.tree = tree
         self.root = root
+        self.first_segment_number = 1  # of a new stream, as the namespace's binding sets it
         self.read_only = False  # set for a read-only context
         self.locks: dict[str, object] = {}  # the lock nodes that this session uses, with their locks
         self.joins: set[asyncio.Task[Any]] = set()  # the creations of lock nodes that are in flight

@@ -1,10 +1,10 @@
-"""The iterator that `LedgerReader.tail` returns."""
+"""The iterator of `LedgerReader.tail` and of a stream's reader."""
 
 from collections.abc import AsyncGenerator, Callable, Coroutine
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, TypeVar
 
-from bkctl.quorum.reads import Entry
+T = TypeVar("T")
 
 
 @dataclass(slots=True)
@@ -15,26 +15,26 @@ class TailPosition:
     ended: bool = False
 
 
-class Tail(AsyncGenerator[Entry, None]):
-    """Resumes at the next entry after a cancellation or an error.
+class Tail(AsyncGenerator[T, None]):
+    """Resumes at the next item after a cancellation or an error.
 
-    A plain generator is exhausted after either, which its caller would mistake for the end of the ledger.
+    A plain generator is exhausted after either, which its caller would mistake for the end of the data.
     """
 
-    def __init__(self, follow: Callable[[TailPosition], AsyncGenerator[Entry, None]], first: int) -> None:
+    def __init__(self, follow: Callable[[TailPosition], AsyncGenerator[T, None]], first: int = 0) -> None:
         self._follow = follow
         self._position = TailPosition(first)
         self._entries: Any = follow(self._position)
 
-    def __anext__(self) -> Coroutine[Any, Any, Entry]:
+    def __anext__(self) -> Coroutine[Any, Any, T]:
         if self._entries.ag_frame is None and not self._position.ended:
             self._entries = self._follow(self._position)
         return self._entries.__anext__()  # type: ignore[no-any-return]
 
-    def asend(self, value: None) -> Coroutine[Any, Any, Entry]:
+    def asend(self, value: None) -> Coroutine[Any, Any, T]:
         return self.__anext__()
 
-    def athrow(self, *error: Any) -> Coroutine[Any, Any, Entry]:
+    def athrow(self, *error: Any) -> Coroutine[Any, Any, T]:
         self._position.ended = True
         return self._entries.athrow(*error)  # type: ignore[no-any-return]
 

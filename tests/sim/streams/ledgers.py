@@ -14,6 +14,7 @@ from bkctl.errors import (
     BookieHandleNotAvailableError,
     ClientClosedError,
     LedgerFencedError,
+    NoSuchEntryError,
     NoSuchLedgerOnMetadataServerError,
     ReadError,
 )
@@ -234,6 +235,13 @@ class SimReader:
             raise NoSuchLedgerOnMetadataServerError(f"no ledger {self._ledger_id}")
         if last > self._ledger.visible:
             raise ReadError(f"entry {last} is not confirmed")
+        return self._ledger.entries[first : last + 1]
+
+    async def read_unconfirmed(self, first: int, last: int) -> list[Entry]:
+        await self._client.travel()
+        self._client.require_bookies()
+        if last >= len(self._ledger.entries):
+            raise NoSuchEntryError(f"no entry {last}")
         return self._ledger.entries[first : last + 1]
 
     async def entries(self, first: int, last: int | None = None) -> AsyncIterator[Entry]:

@@ -169,7 +169,7 @@ class Simulation:
             reading = ReaderState(position, resumes=bool(seen))
             client: Any = process.logs.client
             reader = LogReader(process.logs.store, client, NAME, b"", reading, follows=True)
-            async with aclosing(aiter(reader)) as records:  # type: ignore[type-var]
+            async with reader, aclosing(aiter(reader)) as records:  # type: ignore[type-var]
                 async for record in records:
                     seen.append(record)
                     if record.payload == LAST:

@@ -350,7 +350,7 @@ def test_a_deleted_ledger_counts_as_truncation_only_if_its_segment_is_truncated_
     async def program(logs: LogNamespace) -> list[int]:
         at = await fill(logs)
         reader = await logs.reader("s")
-        await reader._client.delete_ledger(1)
+        await logs.client.delete_ledger(1)
         reading = asyncio.create_task(take(reader))
         await asyncio.sleep(0.2)
         if is_truncated:
