@@ -8,7 +8,7 @@ entries.
 import asyncio
 import logging
 from collections.abc import AsyncGenerator, Callable, Sequence
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 from functools import partial
 from itertools import groupby
 from types import TracebackType
@@ -48,6 +48,7 @@ from bkctl.quorum.lac import NEGATIVE, Coverage, LacCoverage, lac_of_response
 from bkctl.quorum.reads import Entry, SegmentRead, changed_ensemble, entry_ids_between
 from bkctl.quorum.schedule import RoundRobinSchedule
 from bkctl.quorum.spans import Extent, ReadLimits
+from bkctl.runtime import running_time
 from bkctl.runtime.tasks import ConcurrentMap
 from bkctl.types import (
     INVALID_ENTRY_ID,
@@ -63,6 +64,7 @@ FIRST_ENTRY_ID = EntryId(0)
 FIRST_BATCH_ENTRIES = 16  # `read` requests this many at once until the size of the entries is known
 POLL_TIMEOUT_MS = 2_000  # of each long poll while tailing a ledger
 _RETRY_S = 1  # of a follower during an outage
+_POLLED_BOOKIE_WAIT_S = 0.1  # after this time, the idle writer of a stream informs the other bookies too
 _OUTAGE = (
     BookieHandleNotAvailableError,
     DataUnknownError,
@@ -120,6 +122,7 @@ class LedgerReader:
         self._schedule = RoundRobinSchedule.of(metadata.value)
         self._lac = INVALID_ENTRY_ID
         self._entry_bytes = 0  # average size of recent entries, for sizing batches
+        self._has_queried_lac = False
         self._in_outage = False  # whether a follower has logged that it waits
         self._refresh_failed = False  # whether entries may have moved unnoticed during a store outage
         self._segments = RangeReader(ledger_id, self._schedule, digester, pool, chooser, settings)
@@ -469,15 +472,26 @@ class LedgerReader:
         return self._lac
 
     async def _query_lac(self) -> LacCoverage:
+        """Collect responses until they cover every ack quorum.
+
+        The first query also waits briefly for the one bookie to which an idle writer sends its LAC.
+        Otherwise, a new reader could see fewer entries than an earlier one.
+        """
         coverage = LacCoverage(self._schedule)
-        async with aclosing(self._lac_responses()) as responses:
-            async for index, lac in responses:
-                if isinstance(lac, BookKeeperError):
-                    coverage.failed(index, lac)
-                else:
-                    coverage.record_response(index, lac)
-                if coverage.state is not Coverage.PENDING:
-                    break
+        is_first, self._has_queried_lac = not self._has_queried_lac, True
+        with suppress(TimeoutError):
+            async with running_time.timeout(None) as limit, aclosing(self._lac_responses()) as responses:
+                async for index, lac in responses:
+                    if isinstance(lac, BookKeeperError):
+                        coverage.failed(index, lac)
+                    else:
+                        coverage.record_response(index, lac)
+                    if coverage.state is Coverage.PENDING:
+                        continue
+                    if not (is_first and coverage.lacks_polled_bookie):
+                        break
+                    if limit.when() is None:
+                        limit.reschedule(asyncio.get_running_loop().time() + _POLLED_BOOKIE_WAIT_S)
         return coverage
 
     async def _await_lower_bound(self) -> None:

@@ -65,6 +65,12 @@ class LacCoverage:
         return bool(self._valid) and not isinstance(self.error, _FINAL)
 
     @property
+    def lacks_polled_bookie(self) -> bool:
+        """Whether the LAC is determined, but the bookie that would first learn of a higher one is missing."""
+        polled = self._schedule.long_poll_index(EntryId(self.last_add_confirmed + 1))
+        return self.state is Coverage.COVERED and polled not in self._valid | self._invalid
+
+    @property
     def state(self) -> Coverage:
         if isinstance(self.error, _FINAL):
             return Coverage.FAILED

@@ -141,6 +141,18 @@ async def test_each_continues_what_the_other_one_began(streams: Streams) -> None
         assert [row[2] for row in await read(logs, name)] == [0, 1, 2, 3, 4]
 
 
+async def test_java_sees_the_records_of_an_open_segment_after_a_wait_or_an_abandon(streams: Streams) -> None:
+    name = "visible"
+    async with await streams.ours() as logs:
+        writer = await logs.writer(name, options=WriterOptions(visible_after_ms=3_600_000))
+        await writer.write(b"one", 1)
+        await writer.wait_visible()
+        assert [row[-1] for row in streams.read(name, 1)] == ["one"]
+        await writer.write(b"two", 2)
+        await writer.abandon()
+        assert [row[-1] for row in streams.read(name, 2)] == ["one", "two"]
+
+
 async def test_a_takeover_fences_the_other_library(streams: Streams) -> None:
     name = "fought-for"
     streams.writer(name)
@@ -171,7 +183,7 @@ async def test_a_segment_that_was_left_empty_hides_nothing(streams: Streams) -> 
             await writer.write(b"0", 1)
         assert [row[-1] for row in streams.read(name, 1)] == ["0"]
         left = await logs.writer(name)
-        await left._ledgers.begin(2, 1)  # it dies before its first record
+        await left._sender._ledgers.begin(2, 1)  # it dies before its first record
         await left.abandon()
         for n in range(1, 31):
             async with await logs.writer(name) as writer:
