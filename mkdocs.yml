@@ -75,6 +75,7 @@ nav:
       - library/streams.md
       - library/leader-election.md
       - library/admin.md
+      - library/statistics.md
   - Reference:
       - reference/cli.md
       - reference/changes.md

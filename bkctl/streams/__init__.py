@@ -20,6 +20,7 @@ if TYPE_CHECKING:
     from bkctl.streams.reader import LogReader
     from bkctl.streams.reader_state import LogRecord
     from bkctl.streams.start import NEWEST, OLDEST, AtTime, AtTxid, Last
+    from bkctl.streams.statistics import NamespaceStatistics
     from bkctl.streams.writer import LogWriter
 
 __all__ = [
@@ -36,6 +37,7 @@ __all__ = [
     "LogReader",
     "LogRecord",
     "LogWriter",
+    "NamespaceStatistics",
     "WriterOptions",
 ]
 
@@ -53,6 +55,7 @@ _MODULES = {
     "LogReader": "streams.reader",
     "LogRecord": "streams.reader_state",
     "LogWriter": "streams.writer",
+    "NamespaceStatistics": "streams.statistics",
     "WriterOptions": "streams.options",
 }
 

@@ -17,6 +17,7 @@ from bkctl.client.wrappers import (
     Forwarded,
     Wrapper,
     WriterWrapper,
+    immediate,
     releasing,
     waiting,
 )
@@ -211,6 +212,7 @@ class BlockingLogNamespace(Wrapper[LogNamespace], Closeable):
     delete = waiting(LogNamespace.delete)
     commit = waiting(LogNamespace.commit)
     truncate = waiting(LogNamespace.truncate)
+    statistics = immediate(LogNamespace.statistics)
 
     def upkeep(self, name: str) -> BlockingUpkeep:
         """Return the object that manages the retention and the subscribers of a stream.

@@ -53,6 +53,7 @@ from bkctl.streams.recovery import LedgerShape, StreamLedgers
 from bkctl.streams.retention import Upkeep
 from bkctl.streams.sender import RecordSender
 from bkctl.streams.start import NEWEST, OLDEST, AtTime, AtTxid, End, Last, Start
+from bkctl.streams.statistics import NamespaceCounters, NamespaceStatistics
 from bkctl.streams.store import StreamStore, no_stream_error
 from bkctl.streams.writer import LogWriter, WriterOptions
 from bkctl.streams.writer_lifetime import WriterLifetime
@@ -92,6 +93,7 @@ class LogNamespace:
         self.client = client
         self._tree = tree
         self._shape = shape
+        self._counters = NamespaceCounters()
         self.store = StreamStore(tree, path, client.settings.store_patience_ms)
         self.store.first_segment_number = binding.first_segment_number
         self._limit_s = client.settings.add_timeout_ms / 1000  # of each step of an end
@@ -191,6 +193,13 @@ class LogNamespace:
             except MetadataStoreError as error:
                 log.debug("no new session with the metadata store yet: %s", error)
                 await asyncio.sleep(_REOPEN_DELAY_MS / 1000)
+
+    def statistics(self) -> NamespaceStatistics:
+        """Return a snapshot of the statistics of this object's writers and readers.
+
+        The call never waits. Any thread may make it, also after `close`.
+        """
+        return self._counters.snapshot(self.client.statistics())
 
     # -- streams -------------------------------------------------------------------------------------
 
@@ -317,7 +326,9 @@ class LogNamespace:
                 await lock.acquire(wait_ms, take_over=take_over)
                 await ledgers.take_over(lock, accept_lost=accept_lost)
             self._require_open()
-            sender = RecordSender(ledgers, options, first_number=self.binding.first_segment_number)
+            sender = RecordSender(
+                ledgers, options, first_number=self.binding.first_segment_number, counters=self._counters
+            )
         except BaseException:
             await lock.release()
             raise
@@ -377,7 +388,15 @@ class LogNamespace:
         resumes = position is not None or not _means_oldest(start)
         position = position or await (self._await_start if follows else self._resolve)(name, start)
         reading = ReaderState(position, resumes=resumes, skip_gaps=skip_gaps, on_gap=on_gap)
-        reader = LogReader(self.store, self.client, name, self._shape.password, reading, follows=follows)
+        reader = LogReader(
+            self.store,
+            self.client,
+            name,
+            self._shape.password,
+            reading,
+            follows=follows,
+            counters=self._counters,
+        )
         self._readers.add(reader)
         return reader
 

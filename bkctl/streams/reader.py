@@ -17,6 +17,7 @@ from bkctl.runtime.ending import Ending, when_dropped
 from bkctl.streams.reader_state import Gap, LogRecord, ReaderState
 from bkctl.streams.record_source import RecordSource
 from bkctl.streams.start import ReaderPosition
+from bkctl.streams.statistics import NamespaceCounters
 from bkctl.streams.store import StreamStore
 
 
@@ -47,11 +48,12 @@ class LogReader:
         state: ReaderState,
         *,
         follows: bool,
+        counters: NamespaceCounters | None = None,
     ) -> None:
         self.name = name
         self._state = state
         self._follows = follows
-        self._source = RecordSource(store, client, name, password, state)
+        self._source = RecordSource(store, client, name, password, state, counters or NamespaceCounters())
         self._ending = Ending(f"the reader of stream {name}", None)  # it waits for no response
         self._withdraw = when_dropped(self, partial(self._ending.start, self._source.release))
 

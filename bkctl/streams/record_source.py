@@ -37,6 +37,7 @@ from bkctl.quorum.reads import Entry
 from bkctl.runtime.tasks import wait_for
 from bkctl.streams.positions import Positions
 from bkctl.streams.reader_state import LogRecord, Pause, ReaderState, ReadSegment
+from bkctl.streams.statistics import NamespaceCounters
 from bkctl.streams.store import StreamStore
 from bkctl.streams.stream_end import StreamEnd
 from bkctl.types import EntryId
@@ -67,13 +68,20 @@ class RecordSource:
     """
 
     def __init__(
-        self, store: StreamStore, client: BookKeeper, name: str, password: bytes, state: ReaderState
+        self,
+        store: StreamStore,
+        client: BookKeeper,
+        name: str,
+        password: bytes,
+        state: ReaderState,
+        counters: NamespaceCounters,
     ) -> None:
         self.name = name
         self.ended = False
         self._store = store
         self._client = client
         self._password = password
+        self._counters = counters
         self._state = state
         self._segments: list[LogSegment] = []
         self._changed = asyncio.Event()  # set if the segments may have changed
@@ -140,6 +148,7 @@ class RecordSource:
             fetched.popleft()  # not before, so that every further attempt raises the same error
             if records:
                 self._records, self.unread = records, iter(records)
+                self._counters.records_read += len(records)
                 self._wanted.clear()
                 return True
         return False

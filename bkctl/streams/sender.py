@@ -31,6 +31,7 @@ from bkctl.runtime.timestamps import now_ms
 from bkctl.streams.options import WriterOptions
 from bkctl.streams.outcomes import settle_records
 from bkctl.streams.recovery import StreamLedgers
+from bkctl.streams.statistics import NamespaceCounters, WriterMeter
 from bkctl.streams.store import stream_taken_error
 from bkctl.streams.writer_state import NextAction, WriterState
 from bkctl.types import EntryId
@@ -53,7 +54,14 @@ class RecordSender:
         is_finished: Whether all records are stored and the last log segment is completed.
     """
 
-    def __init__(self, ledgers: StreamLedgers, options: WriterOptions, *, first_number: int) -> None:
+    def __init__(
+        self,
+        ledgers: StreamLedgers,
+        options: WriterOptions,
+        *,
+        first_number: int,
+        counters: NamespaceCounters,
+    ) -> None:
         self.name = ledgers.name
         self.state = WriterState(
             ledgers.max_txid,
@@ -61,6 +69,7 @@ class RecordSender:
             segment_bytes=options.segment_bytes,
             segment_ms=options.segment_ms,
         )
+        self.meter = WriterMeter(counters, self.state)
         self.error: BkctlError | None = None
         self.stopped = asyncio.Event()
         self.on_stop: Callable[[], object] | None = None
@@ -95,6 +104,7 @@ class RecordSender:
         if not self._flush_scheduled:
             self._flush_scheduled = True
             self._buffer.now_ms = now_ms()
+            self.meter.begin_batch()
             self._loop.call_soon(self._flush_buffer)
 
     def _flush_buffer(self) -> None:
@@ -173,7 +183,7 @@ class RecordSender:
         """Acknowledge the records of stored entries, whose LAC covers the first `confirmed` records."""
         if not self._has_succeeded(adding):
             return
-        state = self.state
+        state, waiting_bytes = self.state, self._buffer.waiting_bytes
         try:
             for outcomes, first, last in state.stored(*adding.result()):
                 if last is None:
@@ -183,6 +193,7 @@ class RecordSender:
         except Exception as defect:
             self.stop(defect)
             return
+        self.meter.count_stored(waiting_bytes - self._buffer.waiting_bytes)
         self._mark_visible(confirmed)
         if state.busy or self.is_finishing or state.visible_count < self._wanted_visible:
             self.wake()
@@ -314,6 +325,7 @@ class RecordSender:
         for work in (self._lac_timer, self._commit_timer, self._retaining, self._awaiting_bookies):
             if work is not None:
                 work.cancel()
+        self.meter.stop(self.error)
         for outcome in self.state.failed():
             if not outcome.done():
                 outcome.set_exception(self.error)

@@ -121,6 +121,8 @@ class LogWriter:
         outcome: asyncio.Future[tuple[Dlsn, Dlsn]] = self._loop.create_future()
         take = self._state.take_set if atomic else self._state.take_many
         take(payloads, txid, self._buffer.now_ms, outcome)  # type: ignore[arg-type]  # all are bytes by now
+        if atomic:
+            self._sender.meter.note_set(payloads)
         self._sender.send_full()
         return outcome
 

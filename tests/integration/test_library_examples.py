@@ -15,7 +15,13 @@ from tests.support.command_line import said
 TOP = Path(__file__).parents[2]
 EXAMPLES = {
     f"{page} {number}": code
-    for page in ("docs/library/ledgers.md", "docs/library/streams.md", "README.md", "docs/library/admin.md")
+    for page in (
+        "docs/library/ledgers.md",
+        "docs/library/streams.md",
+        "docs/library/statistics.md",
+        "README.md",
+        "docs/library/admin.md",
+    )
     for number, code in enumerate(re.findall(r"```python\n(.*?)```", (TOP / page).read_text(), re.DOTALL), 1)
 }
 SAYS = {
@@ -29,6 +35,7 @@ SAYS = {
     "docs/library/streams.md 2": "another writer has taken over stream elected\n",
     "docs/library/streams.md 3": "b'one'\nb'two'\n",
     "docs/library/streams.md 4": "b'one'\nb'two'\nb'three'\n",
+    "docs/library/statistics.md 1": " ms\n100\n",
     "README.md 1": "999 b'entry 999'\n",
     "docs/library/admin.md 1": "under-replicated: 0\nbookie-1 0\nbookie-2 0\nbookie-3 0\nbookie-4 0\n",
     "docs/library/admin.md 2": " ledgers and 4 cookies\n",

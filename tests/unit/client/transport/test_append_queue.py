@@ -202,3 +202,21 @@ async def test_an_invalid_ledger_argument_is_an_error_and_not_a_crash(loops: Any
     appends.calls[:] = [7]
     with pytest.raises(TypeError):
         appends.settle(9)
+
+
+async def test_the_meter_counts_each_call_once_with_the_time_of_its_batch(loops: Any) -> None:
+    appends = _ledger(loops, [])
+    meter, future = appends.meter, asyncio.get_running_loop().create_future()
+    appends.calls.append((0, future, 0, meter.submit(3, 30) - 10**12, 3, 30))
+    appends.take(b"a").cancel()  # the entry is stored all the same
+    appends.take(b"bb")
+    appends.take(b"cccc")
+    assert (meter.pending, meter.pending_bytes) == (6, 37)
+    loops.settle_appends({5: appends}, [(5, 2)])
+    assert (meter.count, meter.bytes, meter.pending, meter.pending_bytes) == (5, 33, 1, 4)
+    assert [count for _, count in meter.latencies.buckets()] == [2, 3]
+    appends.drain()
+    assert (meter.count, meter.pending, meter.pending_bytes) == (5, 0, 0)
+    for call in (meter.record, meter.submit, lambda: meter.record(0, "1", 1)):
+        with pytest.raises(TypeError):
+            call()
