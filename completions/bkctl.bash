@@ -79,7 +79,7 @@ _bkctl_node() { # PATH: sets verbs, options (NAME=VALUES where they take one) an
     ' ledger lac') options='--password-file=@files --no-headers --query= -h --help' places='@ledgers' ;;
     ' ledger accept-loss') options='--lost-bookie=@bookies --dry-run --confirm= --no-headers --query= -h --help' places='@ledgers...' ;;
     ' log') verbs='write read tail truncate lag subscribers verify bind create list show delete' aliases='ls=list describe=show get=show info=show inspect=show rm=delete remove=delete del=delete add=create new=create cat=read check=verify' options='-h --help' ;;
-    ' log write') options='--entry-per=line|len|none|file --txid= --take-over --wait= --accept-lost --compression=none|lz4 --ids -E= --ensemble= -Q= --write-quorum= -A= -a= --ack-quorum= --namespace= --dry-run --no-headers --query= -h --help' places='@streams @files...' ;;
+    ' log write') options='--entry-per=line|len|none|file --txid= --take-over --wait= --max-outage= --accept-lost --compression=none|lz4 --ids -E= --ensemble= -Q= --write-quorum= -A= -a= --ack-quorum= --namespace= --dry-run --no-headers --query= -h --help' places='@streams @files...' ;;
     ' log read') options='--from= --txid= --since= --subscriber= --no-commit --raw --entry-per=line|len|none|file --hex --namespace= --no-headers --query= -h --help' places='@streams' ;;
     ' log tail') options='-f --follow -F --retry -n= --from= --txid= --since= --subscriber= --no-commit --raw --entry-per=line|len|none|file --hex --namespace= --no-headers -h --help' places='@streams' ;;
     ' log truncate') options='--before= --older-than= --unread-too --namespace= --dry-run --confirm=@streams --no-headers --query= -h --help' places='@streams' ;;

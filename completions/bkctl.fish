@@ -713,6 +713,7 @@ complete -c bkctl -n '__bkctl_at log write' -l entry-per -x -a 'line len none fi
 complete -c bkctl -n '__bkctl_at log write' -l txid -x -d 'Transaction id of the records. Default: the time in ms.'
 complete -c bkctl -n '__bkctl_at log write' -l take-over -d 'Fence the current writer of the stream, if there is one.'
 complete -c bkctl -n '__bkctl_at log write' -l wait -x -d 'Time to wait for another writer to finish, in seconds unless a unit is given.'
+complete -c bkctl -n '__bkctl_at log write' -l max-outage -x -d 'Wait this long for failed bookies or the metadata store, and continue without duplicates.'
 complete -c bkctl -n '__bkctl_at log write' -l accept-lost -d 'If the ledger of an open segment was deleted, continue without its records.'
 complete -c bkctl -n '__bkctl_at log write' -l compression -x -a 'none lz4' -d 'Compression of the stored records.'
 complete -c bkctl -n '__bkctl_at log write' -l ids -d 'Print the position of each record once it is stored, as a JSON line.'

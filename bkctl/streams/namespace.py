@@ -327,7 +327,11 @@ class LogNamespace:
                 await ledgers.take_over(lock, accept_lost=accept_lost)
             self._require_open()
             sender = RecordSender(
-                ledgers, options, first_number=self.binding.first_segment_number, counters=self._counters
+                ledgers,
+                lock,
+                options,
+                first_number=self.binding.first_segment_number,
+                counters=self._counters,
             )
         except BaseException:
             await lock.release()

@@ -20,7 +20,8 @@ class WriterOptions:
             many hours ago, unless a subscriber has yet to read them. None, a negative number and `math.inf`
             keep all segments. Unlike in DistributedLog, 0 keeps no completed segment.
         max_outage_ms: How long the writer waits for bookies or the metadata store after a failure, and then
-            continues in order and without duplicates. With 0, a failure ends the writer.
+            continues in order and without duplicates. With 0, a failure ends the writer. `math.inf` sets no
+            limit. A takeover always ends the writer.
 
     Raises:
         InvalidArgumentError: A value has the wrong type or is out of range.

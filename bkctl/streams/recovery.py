@@ -6,6 +6,7 @@ Source: upstream BKLogWriteHandler.
 import asyncio
 import logging
 from contextlib import suppress
+from functools import partial
 
 from bkctl.client.bookkeeper import BookKeeper
 from bkctl.client.replication import ChosenReplication, Replication, RequestedReplication
@@ -25,12 +26,13 @@ from bkctl.metadata.api import SessionState
 from bkctl.metadata.retry import STORE_UNAVAILABLE
 from bkctl.runtime.timestamps import now_ms
 from bkctl.streams import transactions
+from bkctl.streams.continuation import Continuation
 from bkctl.streams.lock import WriterLock
 from bkctl.streams.options import LedgerShape as LedgerShape  # a released name
 from bkctl.streams.positions import last_record
 from bkctl.streams.retention import Upkeep
 from bkctl.streams.segments import complete_segment, sorted_segments
-from bkctl.streams.store import StreamStore
+from bkctl.streams.store import StreamStore, stream_taken_error
 from bkctl.streams.transactions import StreamVersions
 from bkctl.types import DigestType, LedgerId
 
@@ -45,6 +47,7 @@ class StreamLedgers:
 
     def __init__(self, store: StreamStore, client: BookKeeper, name: str, shape: LedgerShape) -> None:
         self.name = name
+        self.continuation: Continuation | None = None  # set once the writer is open
         self._store = store
         self._paths = store.paths(name)
         self._client = client
@@ -100,26 +103,77 @@ class StreamLedgers:
         self._segments = sorted_segments(node.segment for node in nodes)
         names = {node.segment.number: node.name for node in nodes}
         for place, segment in enumerate(self._segments):
-            if segment.completed:
-                continue
-            last = None
-            try:
-                reader = await self._client.open_ledger(segment.ledger_id, self._shape.password)
-                last = await last_record(reader, segment)
-            except NoSuchLedgerOnMetadataServerError as error:
-                if not accept_lost:
-                    raise CorruptDataError(
-                        f"stream {self.name}: ledger {segment.ledger_id} of segment {segment.number} was "
-                        "deleted; restore it with `bkctl undo`, or write with --accept-lost"
-                    ) from error
-            done = complete_segment(segment, last, self._segments, now_ms())
-            change = transactions.complete(self._paths, self._versions, names[segment.number], done)
-            await self._commit(change)
-            self._segments[place] = done
-            log.info("stream %s: segment %d was left open and has been completed", self.name, segment.number)
+            if not segment.completed:
+                await self._recover(place, names[segment.number], accept_lost=accept_lost)
+
+    async def _recover(self, place: int, node_name: str, *, accept_lost: bool = False) -> None:
+        """Recover the ledger of the open segment at `place` in `_segments`, and complete the segment."""
+        segment = self._segments[place]
+        last = None
+        try:
+            reader = await self._client.open_ledger(segment.ledger_id, self._shape.password)
+            last = await last_record(reader, segment)
+        except NoSuchLedgerOnMetadataServerError as error:
+            if not accept_lost:
+                raise CorruptDataError(
+                    f"stream {self.name}: ledger {segment.ledger_id} of segment {segment.number} was "
+                    "deleted; restore it with `bkctl undo`, or write with --accept-lost"
+                ) from error
+        done = complete_segment(segment, last, self._segments, now_ms())
+        change = transactions.complete(self._paths, self._versions, node_name, done)
+        await self._commit(change)
+        self._segments[place] = done
+        log.info("stream %s: segment %d was left open and has been completed", self.name, segment.number)
 
     async def _commit(self, change: transactions.Change) -> None:
-        self._versions = await self._store.commit(self.name, change)
+        """Execute a transaction. A continuing writer waits for its result, on which all later ones rest."""
+        commit = partial(self._store.commit, self.name, change)
+        try:
+            self._versions = await commit()
+        except STORE_UNAVAILABLE as error:
+            if self.continuation is None or not self.continuation.tolerates(error):
+                raise
+            self._versions = await self.continuation.retry(partial(commit, unsure=True))
+
+    # -- continuing after a failure ------------------------------------------------------------------
+
+    async def recover_own(self, lock: WriterLock) -> None:
+        """Complete this writer's open segment, if it has one. A failed call may be repeated.
+
+        Unlike `take_over`, this adopts no version and no segment from the store. It therefore cannot fence a
+        successor, and also notices one that has already left.
+
+        Raises:
+            StreamTakenError: Another writer has opened the stream, or holds its lock.
+            BkctlError: The ledger could not be recovered.
+        """
+        await self._require_unchanged()
+        await lock.check()
+        if (segment := self.newest) is not None and not segment.completed:
+            try:
+                await self._recover(-1, segment.name)
+            except CorruptDataError:
+                await self._require_unchanged()  # a successor may have deleted the ledger meanwhile
+                raise
+
+    async def _require_unchanged(self) -> None:
+        if await self._store.versions(self.name) != self._versions:
+            raise stream_taken_error(self.name)
+        if (segment := self.newest) is not None and not segment.completed:
+            # A Java writer deletes an empty segment without changing a version.
+            exists = partial(self._store.tree.exists, self._paths.segment(segment.name))
+            if await self._store.call(exists) is None:
+                raise stream_taken_error(self.name)
+
+    async def allocate_reachable(self) -> None:
+        """Create the ledger for the next `begin`, and raise BookKeeperError unless its bookies respond.
+
+        Bookies that were killed or cut off remain registered, and a segment on them would stay empty.
+        """
+        await self.allocate()
+        assert self._allocated is not None
+        reader = await self._client.open_ledger_no_recovery(self._allocated.ledger_id, self._shape.password)
+        await reader.close()
 
     # -- segments ------------------------------------------------------------------------------------
 
@@ -180,6 +234,9 @@ class StreamLedgers:
         return True
 
     async def _new_ledger(self) -> LedgerWriter:
+        self._allocated = None
+        if self._unused is not None:  # of an attempt that has failed
+            await self._unused.abort()
         chosen = await self._choose_replication()
         writer = await self._client.create_ledger(
             ensemble_size=chosen.sizes.ensemble_size,

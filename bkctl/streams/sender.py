@@ -10,7 +10,7 @@ opens the ledger hears from one of those bookies. If no record follows, that ent
 
 import asyncio
 import logging
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Iterable
 from contextlib import suppress
 from functools import partial
 from typing import Any
@@ -28,12 +28,14 @@ from bkctl.errors import (
 from bkctl.formats.log_record import TXID_MAX
 from bkctl.runtime.tasks import cancel
 from bkctl.runtime.timestamps import now_ms
+from bkctl.streams.continuation import Continuation
+from bkctl.streams.lock import WriterLock
 from bkctl.streams.options import WriterOptions
 from bkctl.streams.outcomes import settle_records
 from bkctl.streams.recovery import StreamLedgers
 from bkctl.streams.statistics import NamespaceCounters, WriterMeter
 from bkctl.streams.store import stream_taken_error
-from bkctl.streams.writer_state import NextAction, WriterState
+from bkctl.streams.writer_state import NextAction, StoredCalls, WriterState
 from bkctl.types import EntryId
 
 WAITING_BYTES_MAX = 32 * 1024 * 1024
@@ -47,6 +49,7 @@ class RecordSender:
     """Stores the records that are buffered in `state`, makes them visible, and rolls the log segments.
 
     Attributes:
+        continuation: Decides whether a failure stops the sender, and limits an outage.
         error: Why the sender has stopped, or None while it runs.
         stopped: Set together with `error`.
         on_stop: Called once, when the sender has stopped.
@@ -57,6 +60,7 @@ class RecordSender:
     def __init__(
         self,
         ledgers: StreamLedgers,
+        lock: WriterLock,
         options: WriterOptions,
         *,
         first_number: int,
@@ -68,6 +72,7 @@ class RecordSender:
             options.codec,
             segment_bytes=options.segment_bytes,
             segment_ms=options.segment_ms,
+            resends=options.max_outage_ms > 0,
         )
         self.meter = WriterMeter(counters, self.state)
         self.error: BkctlError | None = None
@@ -75,7 +80,11 @@ class RecordSender:
         self.on_stop: Callable[[], object] | None = None
         self.is_finishing = self.is_finished = False
         self._ends_stream = False
+        self.continuation = Continuation(self.name, options.max_outage_ms / 1000, self.stop)
+        ledgers.continuation = self.continuation
+        self._needs_recovery = False  # from a tolerated failure until its log segment is completed
         self._ledgers = ledgers
+        self._lock = lock
         self._options = options
         self._first_number = first_number
         self._buffer = self.state.buffer
@@ -127,6 +136,9 @@ class RecordSender:
     def _send_waiting(self) -> None:
         if self._changing is not None or self.error is not None:
             return
+        if self._needs_recovery:
+            self._change(self._continue())
+            return
         may_roll = self._ledgers.store_is_connected and self._loop.time() >= self._roll_after_s
         match self.state.next(self._buffer.now_ms, may_roll=may_roll):
             case NextAction.SEND:
@@ -161,7 +173,13 @@ class RecordSender:
 
     def _write_failed(self, error: BaseException) -> None:
         """Handle any failure of an add, or of the start or the completion of a log segment."""
-        self.stop(error)
+        if self._needs_recovery and isinstance(error, BkctlError):
+            self.wake()  # all later adds to a ledger fail with the first one
+        elif self.continuation.tolerates(error):
+            self._needs_recovery = True
+            self.wake()
+        else:
+            self.stop(error)
 
     def _writable_ledger(self) -> LedgerWriter | None:
         """Return the ledger if it accepts an add now. Otherwise, hold back all records until it does."""
@@ -185,15 +203,13 @@ class RecordSender:
             return
         state, waiting_bytes = self.state, self._buffer.waiting_bytes
         try:
-            for outcomes, first, last in state.stored(*adding.result()):
-                if last is None:
-                    settle_records(outcomes, first)
-                elif not outcomes[0].done():
-                    outcomes[0].set_result((first, last))
+            _acknowledge(state.stored(*adding.result()))
         except Exception as defect:
             self.stop(defect)
             return
         self.meter.count_stored(waiting_bytes - self._buffer.waiting_bytes)
+        if not self._needs_recovery:
+            self.continuation.end_outage()
         self._mark_visible(confirmed)
         if state.busy or self.is_finishing or state.visible_count < self._wanted_visible:
             self.wake()
@@ -293,6 +309,38 @@ class RecordSender:
             await self._ledgers.complete(segment, ledger, last)
             self._ledger = None
 
+    # -- continuing after a failure ------------------------------------------------------------------
+
+    async def _continue(self) -> None:
+        """Settle the entries in flight, and wait until the next segment can start. A failure is final."""
+        try:
+            if self._ledger is not None:
+                with suppress(BkctlError):  # this needs no bookie, and shows readers the acknowledged records
+                    await self._ledger.close()
+                await self._ledger.abort()
+                self._ledger = None
+            await self.continuation.delay_segment()
+            await self.continuation.retry(self._recover)
+        except BkctlError as error:
+            self.stop(error)
+        self._needs_recovery = False
+
+    async def _recover(self) -> None:
+        state, ledgers = self.state, self._ledgers
+        await ledgers.recover_own(self._lock)
+        if self.error is not None:
+            return
+        if state.segment is not None:
+            assert ledgers.newest is not None
+            waiting_bytes = self._buffer.waiting_bytes
+            _acknowledge(state.recovered(ledgers.newest.last_entry_id))
+            self.meter.count_stored(waiting_bytes - self._buffer.waiting_bytes)
+        self._mark_visible(state.stored_count)
+        if state.busy or self._lacks_end_marker:
+            await ledgers.allocate_reachable()
+        else:
+            self.continuation.end_outage()
+
     # -- stopping ------------------------------------------------------------------------------------
 
     def finish(self, *, ends_stream: bool = False) -> None:
@@ -302,8 +350,12 @@ class RecordSender:
             self._progress.set()
             self._flush_buffer()
 
+    @property
+    def _lacks_end_marker(self) -> bool:
+        return self._ends_stream and self._ledgers.max_txid != TXID_MAX
+
     async def _finish(self) -> None:
-        if self._ends_stream:
+        if self._lacks_end_marker:
             if self.state.segment is None:
                 await self._begin(TXID_MAX)
             assert self._ledger is not None
@@ -322,6 +374,7 @@ class RecordSender:
         if self.error is not None:
             return
         self.error = self._public_error(cause)
+        self.continuation.stop()
         for work in (self._lac_timer, self._commit_timer, self._retaining, self._awaiting_bookies):
             if work is not None:
                 work.cancel()
@@ -370,3 +423,11 @@ class RecordSender:
         """End the writer of the current ledger after `stop`, and leave that ledger as it is."""
         if self._ledger is not None:
             await self._ledger.abort()
+
+
+def _acknowledge(calls: Iterable[StoredCalls]) -> None:
+    for outcomes, first, last in calls:
+        if last is None:
+            settle_records(outcomes, first)
+        elif not outcomes[0].done():
+            outcomes[0].set_result((first, last))

@@ -275,18 +275,18 @@ class StreamStore:
         except NoNodeError:
             raise no_stream_error(name) from None
 
-    async def commit(self, name: str, change: Change) -> StreamVersions:
+    async def commit(self, name: str, change: Change, *, unsure: bool = False) -> StreamVersions:
         """Execute a transaction, and return the resulting versions.
 
         If the response is lost, the transaction is sent again. A conflict may then stem from the first
-        attempt, so the stored state decides whether it succeeded.
+        attempt, so the stored state decides whether it succeeded. Set `unsure` to repeat a call that has
+        given up on the store.
 
         Raises:
             StreamTakenError: Another writer has changed the stream.
         """
         require_transactions(self.tree)  # the metadata may have been migrated since the namespace was opened
         ops, after = change
-        unsure = False
         while True:
             try:
                 await self.tree.multi(ops)

@@ -32,7 +32,7 @@ class LogWriter:
 
     Records are stored in the order in which they are submitted. When a record is acknowledged, it and all
     earlier records are durable. A failed write ends the writer, and its record may or may not be in the
-    stream. Open a new writer to settle that.
+    stream. Open a new writer to settle that, or set `WriterOptions.max_outage_ms`, so that this one does.
 
     Use the writer as an async context manager, or call `close`. However it ends, even by a failure or by
     being dropped, it makes its acknowledged records visible and releases the stream's lock.
@@ -251,6 +251,7 @@ class LogWriter:
 
         The writer accepts no more records from the start of the call. If the caller is cancelled, the close
         continues within a time limit. Concurrent calls share one close, and later ones have no effect.
+        A close waits for an outage for at most `add_timeout_ms`. Call `flush` first to wait `max_outage_ms`.
 
         Raises:
             StreamTakenError: Another writer has taken over the stream.

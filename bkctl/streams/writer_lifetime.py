@@ -37,6 +37,7 @@ class WriterLifetime:
         self.ended = asyncio.Event()  # unlike `ending.wait`, waiting for this does not lift the time limit
         self._ledgers = ledgers
         self._lock = lock
+        self._limit_s = limit_s
         self._on_end = on_end
         self._forget_handle: Callable[[], object] | None = None
         self._is_reported = False  # whether `close` has no error left to report
@@ -96,6 +97,7 @@ class WriterLifetime:
             self.abandon()
 
     def _start_close(self, *, ends_stream: bool = False) -> None:
+        self.sender.continuation.shorten(self._limit_s)
         self.sender.finish(ends_stream=ends_stream)
         self._start(self.sender.stopped.wait)
 

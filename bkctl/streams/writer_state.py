@@ -4,6 +4,7 @@ Records are buffered in submission order. `next` determines whether they can be 
 whether a log segment must start first. Records that arrive while others are in flight share an entry.
 
     no segment ── begin ──> segment ── rolls ──> no segment ── begin ──> ...
+                               ├── recovered: buffers the records that it lacks again ──> no segment
                                └── failed, closed: accepts no more records
 
 A segment rolls when it reaches its age or size limit, but only after all its records are stored. Records are
@@ -19,7 +20,7 @@ from collections.abc import Iterator, Sequence
 from itertools import accumulate, chain, count, islice
 from typing import Any, NamedTuple
 
-from bkctl.errors import BadInputError
+from bkctl.errors import BadInputError, CorruptDataError
 from bkctl.formats.dlsn import FIRST, Dlsn
 from bkctl.formats.log_record import (
     PAYLOAD_BYTES_MAX,
@@ -56,6 +57,14 @@ class NextAction(enum.Enum):
     ROLL = "to the next segment"
 
 
+class _Records(NamedTuple):
+    """The content of an entry, as it was buffered."""
+
+    payloads: list[bytes]
+    txids: list[int]
+    is_set: bool
+
+
 class _Entry(NamedTuple):
     """An entry in flight, which holds the writer's records with the numbers `first` to `end` - 1.
 
@@ -68,6 +77,8 @@ class _Entry(NamedTuple):
     position: int  # of its last record in the segment
     txid: int  # of its last record
     size: int
+    entry_id: int
+    records: _Records | None  # only if they may have to be sent again
 
 
 class _Singles(NamedTuple):
@@ -104,10 +115,13 @@ class StoredCalls(NamedTuple):
 class WriterState:
     """Packs a stream's records into entries, assigns their positions, and decides when to roll.
 
-    `max_txid` is the highest transaction id that the stream has so far.
+    `max_txid` is the highest transaction id that the stream has so far. With `resends`, records are kept
+    until they are stored, which `recovered` requires.
     """
 
-    def __init__(self, max_txid: int, codec: Codec, *, segment_bytes: int, segment_ms: float) -> None:
+    def __init__(
+        self, max_txid: int, codec: Codec, *, segment_bytes: int, segment_ms: float, resends: bool = False
+    ) -> None:
         self.buffer = RecordBuffer(max_txid)
         self.segment: LogSegment | None = None  # the open segment
         self.last: tuple[int, StoredRecord] | None = None  # its last stored entry id and record
@@ -118,6 +132,8 @@ class WriterState:
         self._codec = codec
         self._segment_bytes = segment_bytes
         self._segment_ms = segment_ms
+        self._resends = resends
+        self._next_entry_id = 0  # in the open segment
         self._begun_ms = 0
         self._position = 0
         self._packed_txid = 0  # of the last record in an entry
@@ -234,6 +250,7 @@ class WriterState:
         """Start writing to a new log segment."""
         self.segment, self._begun_ms = segment, now_ms
         self.roll_requested = False
+        self._next_entry_id = 0
         self.last, self._position, self._segment_size, self.unseen = None, 0, 0, False
 
     def rolled(self) -> None:
@@ -260,7 +277,13 @@ class WriterState:
                 records = pack_records(payloads[start:end], txids[start:end], position)
             self._position += slots
             self._packed_txid = txid
-            self._sent.append(_Entry(first, before + end, slots, self._position, txid, len(records)))
+            kept = _Records(payloads[start:end], txids[start:end], first in sets) if self._resends else None
+            self._sent.append(
+                _Entry(
+                    first, before + end, slots, self._position, txid, len(records), self._next_entry_id, kept
+                )
+            )
+            self._next_entry_id += 1
             self._sent_bytes += len(records)
             made.append(seal(records, self._codec))
             start = end
@@ -310,6 +333,7 @@ class WriterState:
 
     def control_entry(self) -> bytes:
         """Return a control entry that may follow all entries so far, even if some are in flight."""
+        self._next_entry_id += 1
         return seal(control_record(self._packed_txid, self._position), self._codec)
 
     def end(self) -> bytes:
@@ -322,6 +346,41 @@ class WriterState:
         """Record that the end-of-stream entry is stored."""
         self.last = entry_id, StoredRecord(0, meta_of(self._position), TXID_MAX, b"")
         self.unseen = True
+
+    def recovered(self, last_entry_id: int) -> list[StoredCalls]:
+        """Leave the open segment, whose ledger was closed at `last_entry_id` after a failure.
+
+        The entries in flight up to that one are stored, and their completed calls are returned in order. The
+        records of the others return to the front of the buffer.
+
+        Raises:
+            CorruptDataError: The ledger lacks an acknowledged entry.
+        """
+        assert self.segment is not None
+        if self.last is not None and last_entry_id < self.last[0]:
+            raise CorruptDataError(
+                f"ledger {self.segment.ledger_id} was closed at entry {last_entry_id}, "
+                f"although entry {self.last[0]} was acknowledged"
+            )
+        calls: list[StoredCalls] = []
+        while self._sent and (entry_id := self._sent[0].entry_id) <= last_entry_id:
+            calls += self.stored(entry_id, entry_id)
+        payloads: list[bytes] = []
+        txids: list[int] = []
+        sets: dict[int, int] = {}
+        for entry in self._sent:
+            assert entry.records is not None
+            payloads += entry.records.payloads
+            txids += entry.records.txids
+            if entry.records.is_set:
+                sets[entry.first] = entry.slots
+        self.buffer.payloads = payloads + self.buffer.payloads
+        self.buffer.txids = txids + self.buffer.txids
+        self._sets = sets | self._sets
+        self._sent.clear()
+        self._sent_bytes = 0
+        self.rolled()
+        return calls
 
     def failed(self) -> list[Any]:
         """Drop all pending records after a failure, and return their futures, oldest first."""

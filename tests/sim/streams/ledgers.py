@@ -2,6 +2,7 @@
 
 It gives only the protocol's guarantees. Acknowledged entries persist. A recovery fences the ledger, and may
 keep or drop the entries in flight. Readers see an entry once a later entry or the close confirms it.
+During an outage of the bookies, adds fail, although some of their entries may be stored.
 """
 
 import asyncio
@@ -14,8 +15,10 @@ from bkctl.errors import (
     BookieHandleNotAvailableError,
     ClientClosedError,
     LedgerFencedError,
+    LedgerRecoveryError,
     NoSuchEntryError,
     NoSuchLedgerOnMetadataServerError,
+    NotEnoughBookiesError,
     ReadError,
 )
 from bkctl.quorum.reads import Entry
@@ -34,6 +37,11 @@ class _Ledger:
     fenced: bool = False
     closed: bool = False
     custom_metadata: dict[str, bytes] = field(default_factory=dict)
+    creator: object = None
+
+    def close(self, end: int) -> None:
+        del self.entries[end + 1 :]
+        self.closed, self.stored, self.visible = True, end, end
 
 
 class LedgerWorld:
@@ -45,10 +53,17 @@ class LedgerWorld:
         self.ledgers: dict[int, _Ledger] = {}
         self.made = 0
         self.absence = 0.0  # the probability that no bookie responds to a reader
+        self.outage: Exception | None = None  # the error of all adds, while the bookies are down
+        self.registered = True  # bookies that are down may still be chosen for a ledger
 
     def delay(self) -> int:
         slow = self.random.random() < 0.05
         return 1 + int(self.random.random() * MS * (20 if slow else 1))
+
+    def close_fenced(self, ledger: _Ledger) -> None:
+        """Finish a recovery, which keeps any number of the entries in flight."""
+        if not ledger.closed:
+            ledger.close(self.random.randint(ledger.stored, len(ledger.entries) - 1))
 
     def find(self, ledger_id: int) -> _Ledger:
         try:
@@ -65,6 +80,7 @@ class SimClient:
         self._loop = loop
         self.settings = SimpleNamespace(store_patience_ms=None, add_timeout_ms=5_000)
         self.metadata: Any = None
+        self.fenced_others = 0  # the open ledgers of other processes that this one has fenced
 
     async def travel(self) -> None:
         arrived = self._loop.create_future()
@@ -76,22 +92,23 @@ class SimClient:
 
     async def create_ledger(self, **_shape: Any) -> "SimWriter":
         await self.travel()
+        if not self._ledgers.registered:
+            raise NotEnoughBookiesError("no bookie is registered")
         self._ledgers.made += 1
-        ledger = self._ledgers.ledgers[self._ledgers.made] = _Ledger()
+        ledger = self._ledgers.ledgers[self._ledgers.made] = _Ledger(creator=self)
         return SimWriter(self._ledgers, self._loop, LedgerId(self._ledgers.made), ledger)
 
     async def open_ledger(self, ledger_id: LedgerId, _password: bytes = b"") -> "SimReader":
         """Fence and close the ledger."""
         await self.travel()
         ledger = self._ledgers.find(ledger_id)
+        self.fenced_others += not ledger.closed and ledger.creator is not self
         ledger.fenced = True
         await self.travel()
         await self.travel()
-        if not ledger.closed:
-            unsure = len(ledger.entries) - 1 - ledger.stored
-            end = ledger.stored + self._ledgers.random.randint(0, unsure)
-            del ledger.entries[end + 1 :]
-            ledger.closed, ledger.stored, ledger.visible = True, end, end
+        if not ledger.closed and self._ledgers.outage:
+            raise LedgerRecoveryError("the bookies are down")
+        self._ledgers.close_fenced(ledger)
         await self.travel()
         return SimReader(self, ledger_id, ledger)
 
@@ -113,7 +130,7 @@ class SimClient:
     async def close(self) -> None: ...
 
     def require_bookies(self) -> None:
-        if self._ledgers.random.random() < self._ledgers.absence:
+        if self._ledgers.outage or self._ledgers.random.random() < self._ledgers.absence:
             self._ledgers.world.covered["no bookie responded"] += 1
             raise BookieHandleNotAvailableError("no bookie responses")
 
@@ -131,7 +148,9 @@ class SimWriter:
         self._ledger = ledger
         self._next_id = 0
         self._confirmed = -1
-        self._failed = False
+        self._error: Exception | None = None  # of the first add that has failed
+        self._rejection: Exception | None = None  # as `_error`, but before the response has arrived
+        self._pending: list[asyncio.Future[Any]] = []
         self._arrival = self._response_at = 0  # the latest times, which keep adds and responses in order
 
     def append(self, payload: bytes) -> "asyncio.Future[Any]":
@@ -155,7 +174,7 @@ class SimWriter:
 
         def arrive() -> None:
             ledger = self._ledger
-            if ledger.fenced or self._failed:
+            if ledger.fenced or self._error:
                 response(LedgerFencedError("the ledger is fenced"))
                 return
             ledger.visible = max(ledger.visible, lac)
@@ -171,24 +190,31 @@ class SimWriter:
                 kept = self._ledger.stored >= last and not self._ledger.fenced
                 response(None if kept else LedgerFencedError("the ledger is fenced"))
                 return
-            self._ledger.stored = max(self._ledger.stored, last)
-            response(None)
+            self._rejection = self._rejection or self._ledgers.outage
+            if self._rejection is None:
+                self._ledger.stored = max(self._ledger.stored, last)
+            response(self._rejection)
 
         def response(error: Exception | None) -> None:
             world.after(0, lambda: self._loop.post_event(settle, error))
 
         def settle(error: Exception | None) -> None:
-            self._failed = self._failed or error is not None
-            if outcome.done():
-                return
-            if self._failed:
-                outcome.set_exception(error or LedgerFencedError("an earlier add has failed"))
-            else:
+            if error := self._error or error:
+                self._fail(error)
+            elif not outcome.done():
                 self._confirmed = max(self._confirmed, last)
                 outcome.set_result(result(first, last))
 
         world.after(self._arrival - world.now, arrive)
+        self._pending.append(outcome)
         return outcome
+
+    def _fail(self, error: Exception) -> None:
+        self._error = self._error or error
+        pending, self._pending = self._pending, []
+        for outcome in pending:
+            if not outcome.done():
+                outcome.set_exception(self._error)
 
     def tell_readers(self) -> None:
         confirmed = self._confirmed
@@ -200,15 +226,16 @@ class SimWriter:
         self._ledgers.world.after(self._ledgers.delay(), arrive)
 
     async def abort(self) -> None:
-        self._failed = True
+        self._fail(ClientClosedError("the writer was aborted"))
 
     async def close(self) -> None:
-        while self._confirmed < self._next_id - 1 and not self._failed:
+        while self._confirmed < self._next_id - 1 and not self._error:
             await asyncio.sleep(0.001)
-        if self._ledger.fenced or self._failed:
+        if self._ledger.fenced:
             raise LedgerFencedError("another program recovers the ledger")
-        self._ledger.closed = True
-        self._ledger.visible = self._ledger.stored
+        if self._error and self._ledgers.random.random() < 0.5:  # the metadata store has failed too
+            raise self._error
+        self._ledger.close(self._confirmed)
 
 
 class SimReader:

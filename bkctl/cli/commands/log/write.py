@@ -51,6 +51,15 @@ TransactionId = Annotated[
         "--txid", min=0, metavar="N", help="Transaction id of the records. Default: the time in ms."
     ),
 ]
+MaxOutage = Annotated[
+    float,
+    typer.Option(
+        "--max-outage",
+        click_type=quantities.duration(),
+        metavar="DURATION",
+        help="Wait this long for failed bookies or the metadata store, and continue without duplicates.",
+    ),
+]
 AcceptLost = Annotated[
     bool,
     typer.Option(
@@ -80,6 +89,7 @@ def write(
             help="Time to wait for another writer to finish, in seconds unless a unit is given.",
         ),
     ] = 5,
+    max_outage: MaxOutage = 0,
     accept_lost: AcceptLost = False,
     compression: Annotated[
         str, typer.Option("--compression", metavar="none|lz4", help="Compression of the stored records.")
@@ -140,7 +150,7 @@ def write(
                 take_over=take_over,
                 wait_ms=wait * 1000,
                 accept_lost=accept_lost,
-                options=WriterOptions(codec),
+                options=WriterOptions(codec, max_outage_ms=max_outage * 1000),
                 shape=LedgerShape(sizes.ensemble, sizes.write_quorum, sizes.ack_quorum, password),
             )
 
@@ -215,6 +225,7 @@ async def _write(
             async for payloads in source.batches():
                 _check_line_lengths(source, payloads)
                 await _append(writer, payloads, txid, written)
+        await writer.flush()  # unlike a close, this waits for all of --max-outage
         await writer.close()
         written.check_output()
     except BaseException as error:
