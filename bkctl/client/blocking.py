@@ -75,6 +75,8 @@ class BlockingLedgerWriter(WriterWrapper[LedgerWriter]):
 
     append = waiting(LedgerWriter.add)
     publish_last_add_confirmed = waiting(LedgerWriter.publish_last_add_confirmed)
+    flush = waiting(LedgerWriter.flush)
+    wait_visible = waiting(LedgerWriter.wait_visible)
     force = waiting(LedgerWriter.force)
     close = waiting(LedgerWriter.close)
     close_soon = waiting(LedgerWriter.close_soon)

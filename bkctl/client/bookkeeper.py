@@ -36,9 +36,9 @@ from bkctl.client.write.timeouts import CHECKS_PER_TIMEOUT, SharedTimer
 from bkctl.client.writer import LedgerWriter
 from bkctl.client.writer_adv import LedgerWriterAdv
 from bkctl.errors import (
-    BadInputError,
     BkctlError,
     ClientClosedError,
+    IllegalOperationError,
     IncorrectParameterError,
     LedgerFencedError,
     LedgerRecoveryError,
@@ -55,7 +55,8 @@ from bkctl.metadata.ledgers import LedgerManager
 from bkctl.metadata.retry import STORE_UNAVAILABLE
 from bkctl.metadata.store import MetadataStore
 from bkctl.quorum.schedule import RoundRobinSchedule
-from bkctl.runtime.tasks import cancel
+from bkctl.runtime.ending import Ending, at_exit, twin, when_dropped
+from bkctl.runtime.tasks import cancel, run_all
 from bkctl.runtime.timestamps import now_ms
 from bkctl.types import (
     BookieId,
@@ -90,7 +91,8 @@ class BookKeeper:
     """A client that creates, opens, recovers and deletes ledgers.
 
     A client owns a metadata store session and a pool of bookie connections, which all its readers and writers
-    share. Create it with `connect`, and use it as an async context manager or call `close`.
+    share. Create it with `connect`, and use it as an async context manager or call `close`. Otherwise,
+    it is closed when the program has dropped it and its handles, or when its event loop or the program ends.
 
     While the metadata store is unavailable, methods that need it wait for up to `open_timeout_ms`. In
     addition to the errors that they list, they may raise `MetadataStoreError`, and `ClientClosedError` after
@@ -138,7 +140,9 @@ class BookKeeper:
         self._readers: WeakSet[LedgerReader] = WeakSet()
         self._recoveries: dict[LedgerId, asyncio.Task[RecoveryReport]] = {}
         self._reused_ids: ReusedIds | None = None
-        self._closed = False
+        self._loop = asyncio.get_running_loop()
+        self._ending = Ending("the client", None)
+        self._withdrawals: list[Callable[[], object]] = []
 
     @classmethod
     async def connect(
@@ -167,10 +171,11 @@ class BookKeeper:
         store = await open_store(metadata_uri, parsed, check=check)
         try:
             client = cls.over(store, parsed)
-        except BadInputError:
+        except BaseException:
             await store.close()
             raise
         client.read_only = read_only
+        client._close_if_forgotten()
         return client
 
     @classmethod
@@ -297,7 +302,7 @@ class BookKeeper:
         *,
         deferred_sync: bool,
     ) -> W:
-        self._require_open()
+        self.require_usable()
         self._require_writable()
         check_ledger_options(digest_type, password, custom_metadata)
         wanted_id = None if ledger_id is None else checked_ledger_id(ledger_id)
@@ -329,6 +334,7 @@ class BookKeeper:
             )
         if stored.value.state is not MetadataState.OPEN:  # a retry found the ledger after a recovery
             raise LedgerFencedError(f"ledger {created} was fenced while it was being created")
+        self.require_usable()
         writer = kind(
             created,
             stored,
@@ -341,7 +347,7 @@ class BookKeeper:
             **self._shared,
         )
         self._writers.add(writer)
-        return writer
+        return writer._handle_for(self)
 
     @property
     def reused_ids(self) -> "ReusedIds":
@@ -350,7 +356,7 @@ class BookKeeper:
 
         if self._reused_ids is None:
             timeout_ms = self.settings.store_patience_ms
-            self._reused_ids = ReusedIds(self.metadata, self.pool, self._choose_ensemble, timeout_ms)
+            self._reused_ids = ReusedIds(self.metadata, self.pool, twin(self)._choose_ensemble, timeout_ms)
         return self._reused_ids
 
     async def _choose_ensemble(
@@ -378,7 +384,7 @@ class BookKeeper:
         try:
             return await self.metadata.ledgers.retry_policy(self.settings.store_patience_ms).call(operation)
         except STORE_UNAVAILABLE:
-            self._require_open()
+            self.require_usable()
             raise
 
     # -- opening ---------------------------------------------------------------------------------
@@ -463,8 +469,9 @@ class BookKeeper:
     def _reader(
         self, ledger_id: LedgerId, metadata: Versioned[LedgerMetadata], digester: Digester
     ) -> LedgerReader:
-        self._require_open()
+        self.require_usable()
         reader = LedgerReader(ledger_id, metadata, digester, counters=self.counters, **self._shared)
+        reader._client = self
         self._readers.add(reader)
         return reader
 
@@ -474,7 +481,7 @@ class BookKeeper:
         """Read a ledger's metadata and check `password`. If it is None, use the stored password."""
         if password is not None:
             check_bytes("password", password)
-        self._require_open()
+        self.require_usable()
         metadata = await self._retry_store(partial(self.metadata.ledgers.read, ledger_id))
         stored = metadata.value.password
         if stored is not None and password is not None and password != stored:
@@ -557,7 +564,7 @@ class BookKeeper:
             self._require_writable()
         while (running := self._recoveries.get(ledger_id)) is not None:
             await asyncio.wait([running])
-        self._require_open()
+        self.require_usable()
         run = RecoveryRun(ledger_id, digester, fence_only=fence_only, on_progress=on_progress, **self._shared)
         task = asyncio.create_task(run.run(metadata), name=f"recover ledger {ledger_id}")
         self._recoveries[ledger_id] = task
@@ -569,7 +576,7 @@ class BookKeeper:
             self.copies.send(ledger_id, run.owed, digester)
             return report
         except asyncio.CancelledError:
-            if self._closed and caller.cancelling() == cancellations:
+            if self._ending.started and caller.cancelling() == cancellations:
                 raise ClientClosedError(
                     f"ledger {ledger_id}: the client was closed during the recovery"
                 ) from None
@@ -591,16 +598,31 @@ class BookKeeper:
             NoSuchLedgerOnMetadataServerError: The ledger does not exist.
         """
         ledger_id = checked_ledger_id(ledger_id)
-        self._require_open()
+        self.require_usable()
         self._require_writable()
         await self._retry_store(partial(self.metadata.ledgers.read, ledger_id))
         await self.metadata.ledgers.delete(ledger_id, timeout_ms=self.settings.store_patience_ms)
 
     # -- closing ---------------------------------------------------------------------------------
 
-    def _require_open(self) -> None:
-        if self._closed:
+    def require_usable(self) -> None:
+        """Check that the caller can use this client.
+
+        Raises:
+            ClientClosedError: The client is closed, or its event loop has ended.
+            IllegalOperationError: The client belongs to another event loop.
+        """
+        self._require_own_loop()
+        if self._ending.started:
             raise ClientClosedError("the client is closed")
+
+    def _require_own_loop(self) -> None:
+        if asyncio._get_running_loop() not in (self._loop, None):
+            kind = ClientClosedError if self._loop.is_closed() else IllegalOperationError
+            raise kind(
+                "the client belongs to another event loop, such as that of an earlier asyncio.run(); "
+                "connect again in this one, or use the blocking client"
+            )
 
     def _require_writable(self) -> None:
         if self.read_only:
@@ -609,19 +631,36 @@ class BookKeeper:
     async def close(self) -> None:
         """Close all readers, writers and connections, and the metadata store session.
 
-        Writers that are still open are aborted: their pending adds fail, and their ledgers stay open until
-        they are recovered. Before it disconnects, the client spends up to `copies_linger_ms` sending
-        acknowledged entries to bookies that missed them.
+        Writers that are still open are aborted: their pending adds fail, their confirmed entries become
+        visible, and their ledgers stay open until they are recovered. Before it disconnects, the client
+        spends up to `copies_linger_ms` sending acknowledged entries to bookies that missed them.
+
+        If the caller is interrupted, the close continues in the background.
         """
-        self._closed = True
-        for writer in list(self._writers):
-            await writer.abort()
-        await self.copies.close()
+        if not self._ending.done:
+            self._require_own_loop()
+            self._start_close()
+            await self._ending.wait()
+
+    def _close_if_forgotten(self) -> None:
+        inner = twin(self)
+        self._withdrawals += at_exit(inner.close), when_dropped(self, inner._start_close)
+
+    def _start_close(self) -> None:
+        steps = self._end_writers, self.copies.close, self._end_reads, self.pool.close, self.metadata.close
+        self._ending.start(*steps, self._withdraw)
+
+    async def _end_writers(self) -> None:
+        await run_all(writer._end_soon() for writer in list(self._writers))
+
+    async def _end_reads(self) -> None:
         for reader in list(self._readers):
             await reader.close()
         await cancel(self._recoveries.values())
-        await self.pool.close()
-        await self.metadata.close()
+
+    async def _withdraw(self) -> None:
+        while self._withdrawals:
+            self._withdrawals.pop()()
 
     async def __aenter__(self) -> Self:
         return self

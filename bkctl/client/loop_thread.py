@@ -10,6 +10,7 @@ from contextlib import suppress
 from typing import Any, TypeVar
 
 from bkctl.errors import ClientClosedError, IllegalOperationError
+from bkctl.runtime.ending import close_all, process_is_ending, rush, twin, when_dropped
 from bkctl.runtime.threads import try_start
 
 _CANCEL_AGAIN_S = 1  # a cancelled task may wait again while it cleans up
@@ -22,8 +23,10 @@ class LoopThread:
     """Runs an asyncio event loop in a background thread, on behalf of synchronous callers.
 
     All blocking interfaces of bkctl are built on this class. Any thread of the process that created it may
-    call it, except the loop's own thread. The thread is a daemon, so it serves `atexit` handlers and never
-    delays an exit. If the program is exiting and Python starts no more threads, the callers run the loop.
+    call it, except the loop's own thread. The thread is a daemon, so it serves `atexit` handlers. If the
+    program is exiting and Python starts no more threads, the callers run the loop.
+
+    Once the program has dropped all objects that use the loop, they are closed, and the thread ends.
     """
 
     def __init__(self) -> None:
@@ -33,7 +36,9 @@ class LoopThread:
         self._loop = asyncio.new_event_loop()
         self._ending = self._loop.create_future()
         self._driving = threading.Lock()  # held by the caller that runs a loop without a thread
-        self._thread = threading.Thread(target=self._serve, name="bkctl client", daemon=True)
+        inner = twin(self)
+        self._unwatch = when_dropped(self, lambda: inner.close(close_all()), self._loop)
+        self._thread = threading.Thread(target=inner._serve, name="bkctl client", daemon=True)
         self._has_thread = try_start(self._thread)
 
     def _serve(self) -> None:
@@ -62,10 +67,12 @@ class LoopThread:
             while not self._has_thread and not future.done():
                 self._drive(future)
             return future.result()
-        except CancelledError:
-            raise ClientClosedError("the client or reader was closed during the call") from None
-        except BaseException:
+        except BaseException as error:
             future.cancel()
+            if process_is_ending.is_set() and threading.current_thread().daemon:
+                raise SystemExit from None  # ends the thread silently, as Python is about to
+            if isinstance(error, CancelledError):
+                raise ClientClosedError("the client or reader was closed during the call") from None
             raise
 
     def _drive(self, future: Future[Any]) -> None:
@@ -108,6 +115,7 @@ class LoopThread:
             if self._stopped:
                 return
             self._stopped = True
+        self._unwatch()
         self._loop.call_soon_threadsafe(self._ending.set_result, None)
         if self._is_current():
             return
@@ -141,8 +149,13 @@ class LoopThread:
         elif self._stopped:
             closing.close()
         else:
-            with suppress(ClientClosedError):
-                self.wait(closing)
+            try:
+                with suppress(ClientClosedError):
+                    self.wait(closing)
+            except KeyboardInterrupt:
+                with suppress(RuntimeError):  # the loop is closed
+                    self._loop.call_soon_threadsafe(rush)
+                raise
 
     def close(self, closing: Coroutine[Any, Any, None]) -> None:
         """Run the coroutine `closing` as `release` does, then stop the loop even if that fails."""

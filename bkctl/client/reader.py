@@ -13,6 +13,7 @@ from functools import partial
 from itertools import groupby
 from types import TracebackType
 from typing import Any, NamedTuple, Self, cast
+from weakref import WeakMethod
 
 from bkctl.client.ensemble.bookie_watcher import BookieWatcher
 from bkctl.client.read.dispatcher import ReadDispatcher
@@ -43,12 +44,13 @@ from bkctl.formats.entry_set import EntrySet
 from bkctl.formats.ledger_identity import IMPORTING_KEY
 from bkctl.formats.loss_record import KEY as LOSS_RECORD_KEY
 from bkctl.formats.loss_record import LossRecord
-from bkctl.metadata.ledgers import LedgerManager
+from bkctl.metadata.ledgers import LedgerListener, LedgerManager
 from bkctl.quorum.lac import NEGATIVE, Coverage, LacCoverage, lac_of_response
 from bkctl.quorum.reads import Entry, SegmentRead, changed_ensemble, entry_ids_between
 from bkctl.quorum.schedule import RoundRobinSchedule
 from bkctl.quorum.spans import Extent, ReadLimits
 from bkctl.runtime import running_time
+from bkctl.runtime.ending import when_dropped
 from bkctl.runtime.tasks import ConcurrentMap
 from bkctl.types import (
     INVALID_ENTRY_ID,
@@ -130,7 +132,8 @@ class LedgerReader:
         self._given_up: EntrySet | None = None
         self._stopped = False
         self._changes: set[asyncio.Future[Any]] = set()  # completed when the metadata changes
-        self._stop_following: Callable[[], None] | None = None
+        self._stop_following: list[Callable[[], object]] = []
+        self._client: object = None  # keeps a dropped client open
         self.deleted = False
         self._apply_metadata()
 
@@ -164,8 +167,10 @@ class LedgerReader:
 
         `BookKeeper.open_ledger_no_recovery` and `tail` call this automatically.
         """
-        if not self.closed and self._stop_following is None:
-            self._stop_following = await self._ledgers.watch(self.ledger_id, self._metadata_changed)
+        if not self.closed and not self._stop_following:
+            listener = partial(_notify, WeakMethod(self._metadata_changed))
+            unwatch = await self._ledgers.watch(self.ledger_id, listener)
+            self._stop_following += unwatch, when_dropped(self, unwatch)
             if self._stopped:
                 self._unfollow()
 
@@ -201,9 +206,8 @@ class LedgerReader:
             self._lac = max(self._lac, lac)
 
     def _unfollow(self) -> None:
-        if self._stop_following is not None:
-            self._stop_following()
-            self._stop_following = None
+        while self._stop_following:
+            self._stop_following.pop()()
 
     # -- entries ---------------------------------------------------------------------------------
 
@@ -727,6 +731,11 @@ def _read_failure(ledger_id: LedgerId, error: BookKeeperError | None) -> BookKee
     if isinstance(error, ClientClosedError | RequestTimeoutError | UnauthorizedAccessError):
         return error
     return ReadError(f"ledger {ledger_id}: too few bookies reported its last add confirmed: {error}")
+
+
+def _notify(listener: WeakMethod[LedgerListener], metadata: Versioned[LedgerMetadata] | None) -> None:
+    if (alive := listener()) is not None:
+        alive(metadata)
 
 
 def reject_unfinished_import(ledger_id: LedgerId, metadata: LedgerMetadata) -> None:

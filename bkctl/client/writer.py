@@ -20,6 +20,7 @@ The only per-entry work in Python is the future of an `append`. `append_many` ha
 import asyncio
 import logging
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from functools import partial
 from types import TracebackType
 from typing import Any, Self
@@ -68,6 +69,7 @@ from bkctl.quorum.adds import LedgerAdds
 from bkctl.quorum.pending import entries_in
 from bkctl.quorum.schedule import RoundRobinSchedule
 from bkctl.runtime import running_time
+from bkctl.runtime.ending import Ending, twin, when_dropped
 from bkctl.types import BookieId, EntryId, LedgerId, LedgerMetadata, Versioned
 
 # A block of entries is packed, sent and resent as a unit.
@@ -75,6 +77,7 @@ BLOCK_ENTRIES_MAX = 1_000
 BLOCK_BYTES_MAX = 512 * 1024  # 128 KiB lowers the throughput of three bookies by a tenth
 
 _HELD_S = 0.25  # how long an ensemble change holds back the acknowledgements that do not need it
+_LOOKUP_SHARE = 0.2  # of an end's time limit; the rest is left for the bookies
 
 log = logging.getLogger(__name__)
 
@@ -89,7 +92,8 @@ class LedgerWriter:
     automatically by an ensemble change. If an add fails, all later adds fail too, and the writer accepts no
     more. A failed entry may still become part of the ledger if the ledger is recovered.
 
-    Use the writer as an async context manager, or call `close`.
+    Use the writer as an async context manager, or call `close`. A writer that the program drops stores its
+    pending adds, and then ends as in `abort`.
 
     Attributes:
         ledger_id: The id of the ledger.
@@ -176,6 +180,17 @@ class LedgerWriter:
         )
         lac_interval_ms = settings.explicit_lac_interval_ms
         self._explicit_lac = ExplicitLac(self._adds, digester, pool, self._actions, lac_interval_ms)
+        self._published = -1  # the highest explicit LAC that an ack quorum has stored
+        self._is_sealed = False  # whether `close` accepts no more adds
+        self._ending = Ending(f"the writer of ledger {ledger_id}", settings.add_timeout_ms / 1000)
+        self._client: object = None  # keeps a dropped client open
+        self._unwatch: Callable[[], object] = lambda: None
+
+    def _handle_for(self, client: object) -> Self:
+        """Return the object for the program, whose loss ends this writer."""
+        handle = twin(self)
+        self._client, self._unwatch = client, when_dropped(handle, self._dropped)
+        return handle
 
     @property
     def metadata(self) -> LedgerMetadata:
@@ -357,8 +372,8 @@ class LedgerWriter:
     async def publish_last_add_confirmed(self) -> None:
         """Make all confirmed entries visible to readers without closing the ledger.
 
-        This sends an explicit LAC, and returns when an ack quorum has stored it. Call it before the program
-        exits and leaves the ledger open. Adds that are still in flight are not covered.
+        This sends an explicit LAC, and returns when an ack quorum has stored it. Unlike `wait_visible`, it
+        does not cover adds that are still in flight.
 
         Raises:
             LedgerClosedError: The writer is closed, or an add has failed.
@@ -366,7 +381,51 @@ class LedgerWriter:
             BookKeeperError: Too few bookies stored the explicit LAC.
         """
         self._require_open()
+        await self._publish()
+
+    async def _publish(self) -> None:
+        lac = self.last_add_confirmed
         await self._explicit_lac.publish()
+        self._published = max(self._published, lac)
+
+    async def flush(self) -> None:
+        """Wait until the adds that were submitted before this call are acknowledged.
+
+        Raises:
+            BkctlError: One of those adds has failed.
+        """
+        await self._await_ack(self._last_submitted)
+
+    async def wait_visible(self) -> None:
+        """Wait until every new reader sees the entries that were submitted before this call.
+
+        This combines `flush`, `force` and `publish_last_add_confirmed`.
+
+        Raises:
+            BkctlError: One of those adds has failed, or too few bookies stored the explicit LAC.
+        """
+        await self.flush()
+        if self._deferred_sync and self.last_add_confirmed < self._pending.acked:
+            await self.force()
+        if self.closed or self._is_sealed:
+            await self._ending.wait()
+        if not self._is_visible:
+            await self.publish_last_add_confirmed()
+
+    @property
+    def _is_visible(self) -> bool:
+        return self.metadata.closed or self._published >= self.last_add_confirmed
+
+    @property
+    def _last_submitted(self) -> int:
+        return self._pending.last_pushed + len(self._appends.payloads)
+
+    async def _await_ack(self, entry_id: int) -> None:
+        """Wait for all adds up to `entry_id`, or raise their error. Unresponsive bookies are replaced."""
+        while self._pending.acked < entry_id:
+            if self._adds.error is not None:
+                raise self._adds.error
+            await self._flow_control.wait()
 
     # -- backpressure ----------------------------------------------------------------------------
 
@@ -382,14 +441,14 @@ class LedgerWriter:
             LedgerClosedError: The writer is closed, or an add has failed.
             WriterFencedError: Another client has fenced the ledger.
         """
-        while self._adds.state in ACCEPTING_ADDS:
+        while self._adds.state in ACCEPTING_ADDS and not self._is_sealed:
             if self._flow_control.has_capacity:
                 return
             await self._flow_control.wait()
         self._require_open()
 
     def _require_open(self) -> None:
-        if self.closed:
+        if self.closed or self._is_sealed:
             error = self._adds.error
             kind = WriterFencedError if isinstance(error, LedgerFencedError) else LedgerClosedError
             raise kind(f"ledger {self.ledger_id} accepts no more adds{f': {error}' if error else ''}")
@@ -521,13 +580,15 @@ class LedgerWriter:
             self._backfill.send(self.ledger_id, self._adds.missing_replicas, self._digester)
 
     def _release(self) -> None:
-        """Stop the timers, detach from the channels and wake all waiters, once the writer has ended."""
+        """Stop the timers, detach from the channels, wake all waiters, and start the writer's end."""
         self._flow_control.wake()
         self._monitor.stop()
         self._quorum_monitor.stop()
         self._explicit_lac.stop()
         self._channels.detach()
         self._start_backfill()
+        is_closing = self._adds.state is WriterState.CLOSING
+        self._ending.start(self._leave, finish=self._await_closed if is_closing else None)
 
     # -- force and close -------------------------------------------------------------------------
 
@@ -548,10 +609,12 @@ class LedgerWriter:
         self._adds.forced(point)
 
     async def close(self) -> None:
-        """Wait for all pending adds, and then close the ledger at its last add confirmed.
+        """Wait for the pending adds, and then close the ledger at its last add confirmed.
 
         The call also waits up to `close_linger_ms` for the replicas beyond the ack quorum. With deferred
         sync, call `force` first, because entries that were not forced are excluded from the ledger.
+
+        If the caller is interrupted, the close continues in the background as in `close_soon`.
 
         Raises:
             LedgerFencedError: Another client is recovering the ledger, and determines its end.
@@ -559,29 +622,53 @@ class LedgerWriter:
             MetadataUnreachableError: The metadata store was unavailable for `open_timeout_ms`. If this client
                 is still running when the store returns, it closes the ledger then.
             MetadataStoreError: The ledger could not be closed. It stays open until it is recovered.
+            BkctlError: An add that was still pending has failed. The ledger is closed without it.
         """
-        self._batcher.flush()
-        await self._drained()
+        is_repeated, awaited = self._ending.done, self._start_close()
+        await self._ending.wait()
+        if not (is_repeated or self._ending.error is None or self._was_cut_short):
+            raise self._ending.error
+        await self._await_closed()
+        await self._await_ack(awaited)
+
+    def _start_close(self) -> int:
+        """Start closing the ledger, and return the last entry whose failure the caller must report."""
+        awaited = -1 if self.closed else self._last_awaited
+        self._ending.start(self._leave, finish=partial(self._close_ledger, awaited))
+        return awaited
+
+    @property
+    def _last_awaited(self) -> int:
+        return self._last_submitted
+
+    @property
+    def _was_cut_short(self) -> bool:
+        return isinstance(self._ending.error, ClientClosedError)
+
+    async def _close_ledger(self, awaited: int) -> None:
+        with suppress(BkctlError):
+            await self._await_ack(awaited)
+            self._is_sealed, self._appends.entries_max = True, 0
+            await self._await_ack(self._last_awaited)  # those that were accepted meanwhile
         await self._await_replicas()
         self._guard(self._perform, self._adds.close)
+        await self._await_closed()
+
+    async def _await_closed(self) -> None:
         if self._adds.state is WriterState.WITHDRAWN:
             assert self._adds.error is not None
             raise self._adds.error
         limit_ms = self._settings.store_patience_ms
-        try:
-            async with running_time.timeout(None if limit_ms is None else limit_ms / 1000):
-                error = await asyncio.shield(self._closed)
-        except TimeoutError:
-            raise MetadataUnreachableError(
-                f"ledger {self.ledger_id} is not closed yet: metadata store unavailable for {limit_ms} ms"
-            ) from None
-        if error is not None:
+        if not self._closed.done():
+            try:
+                async with running_time.timeout(None if limit_ms is None else limit_ms / 1000):
+                    await asyncio.shield(self._closed)
+            except TimeoutError:
+                raise MetadataUnreachableError(
+                    f"ledger {self.ledger_id} is not closed yet: metadata store unavailable for {limit_ms} ms"
+                ) from None
+        if (error := self._closed.result()) is not None:
             raise error
-
-    async def _drained(self) -> None:
-        """Wait until every add has succeeded or failed. Unresponsive bookies are replaced meanwhile."""
-        while self._adds.pending_entries and not self.closed:
-            await self._flow_control.wait()
 
     async def _await_replicas(self) -> None:
         """Wait up to `close_linger_ms` for the bookies beyond the ack quorum.
@@ -594,13 +681,47 @@ class LedgerWriter:
         while self._adds.lacking and clock.read(self._loop.time()) < deadline_s:
             await asyncio.sleep(POLL_MS / 1000)
 
+    async def _leave(self) -> None:
+        """Stop the writer, and make its entries visible if its ledger stays open. Every end leads here."""
+        self._abandon()
+        self._unwatch()
+        self._client = None
+        # The LAC must not reach another ledger that has reused the id.
+        timeout_s = self._settings.add_timeout_ms / 1000 * _LOOKUP_SHARE
+        if not self._is_visible and await self._actions.may_be_unclosed(timeout_s):
+            await self._publish()
+
+    def _abandon(self) -> None:
+        if not self.closed:
+            error = ClientClosedError(f"ledger {self.ledger_id}: its writer or the client was closed")
+            self._perform(self._adds.abandon, error)
+
+    def _dropped(self) -> None:
+        async def end() -> None:
+            await self.flush()  # the program may still hold their futures
+            self._abandon()
+
+        if not self._ending.started:
+            self._actions.start(end(), expected=(BkctlError,))
+
     async def abort(self) -> None:
-        """Fail the pending adds with `ClientClosedError` and stop the writer, leaving the ledger open."""
-        error = ClientClosedError(f"ledger {self.ledger_id}: the client was closed")
-        self._perform(self._adds.abandon, error)
-        await self._actions.cancel()
+        """Fail the pending adds with `ClientClosedError` and stop the writer, leaving the ledger open.
+
+        The call spends up to `add_timeout_ms` making the confirmed entries visible to readers.
+        """
+        self._ending.interrupt()
+        self._abandon()
+        await self._end_soon()
+
+    async def _end_soon(self) -> None:
+        """Let a close that has started finish within the time limit, and otherwise abort."""
+        if not self._ending.started:
+            self._abandon()
+        self._ending.hurry()
+        await self._ending.wait()
         if not self._closed.done():
-            self._closed.set_result(error)
+            self._closed.set_result(ClientClosedError(f"ledger {self.ledger_id}: the client was closed"))
+        await self._actions.cancel()
 
     async def close_soon(self) -> None:
         """Close the ledger, or `abort` if that takes longer than `add_timeout_ms`.
@@ -608,11 +729,11 @@ class LedgerWriter:
         This is for callers that were interrupted and cannot wait for the metadata store or a bookie. The
         errors are those of `close`.
         """
-        try:
-            # Before Python 3.11.3, `asyncio.timeout` raises CancelledError in a task that was cancelled.
-            await asyncio.wait_for(self.close(), self._settings.add_timeout_ms / 1000)
-        except TimeoutError:
-            await self.abort()
+        awaited = self._start_close()
+        await self._end_soon()
+        if not self._was_cut_short:
+            await self._await_closed()
+            await self._await_ack(awaited)
 
     async def __aenter__(self) -> Self:
         return self

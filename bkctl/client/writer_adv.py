@@ -79,5 +79,6 @@ class LedgerWriterAdv(LedgerWriter):
         await self.wait_writable()
         return await self.append(payload, entry_id)
 
-    async def _drained(self) -> None:
-        return  # a gap may never be filled
+    @property
+    def _last_awaited(self) -> int:
+        return self._pending.acked  # a gap may never be filled

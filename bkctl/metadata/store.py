@@ -5,6 +5,7 @@ Source: upstream MetadataDrivers, ZKMetadataDriverBase.
 
 import asyncio
 import logging
+from contextlib import AsyncExitStack
 from functools import cached_property, partial
 from itertools import count
 from pathlib import Path
@@ -36,6 +37,7 @@ if TYPE_CHECKING:
 SESSION_TIMEOUT_MS = 10_000  # upstream's zkTimeout
 
 _REOPEN_DELAY_MS = 1_000
+_CLOSED_PARTS = "migration", "addresses", "ledgers", "registration", "underreplication", "maintenance", "tree"
 
 log = logging.getLogger(__name__)
 
@@ -143,10 +145,10 @@ class MetadataStore:
         """Cancel all watches and end the session. Idempotent."""
         if self._reopening is not None:
             self._reopening.cancel()
-        for name in ("migration", "addresses", "ledgers", "registration", "underreplication", "maintenance"):
-            if name in vars(self):  # it has been created
-                await getattr(self, name).close()
-        await self.tree.close()
+        async with AsyncExitStack() as closes:  # a cancellation skips none of them
+            for name in reversed(_CLOSED_PARTS):
+                if name in vars(self):  # it has been created
+                    closes.push_async_callback(getattr(self, name).close)
 
     def _session_changed(self, state: SessionState) -> None:
         if state is SessionState.LOST and (self._reopening is None or self._reopening.done()):

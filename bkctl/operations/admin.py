@@ -86,6 +86,7 @@ class BookKeeperAdmin(
             raise
         admin._read_only = read_only
         admin._audited = True
+        admin._client._close_if_forgotten()
         return admin
 
     @classmethod

@@ -8,14 +8,17 @@ import atexit
 import logging
 import os
 import sys
+import threading
 import weakref
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import suppress
-from functools import partial
+from functools import cache, partial
+from typing import TypeVar
 
 from bkctl.errors import BkctlError, ClientClosedError
 from bkctl.runtime import running_time
 
+T = TypeVar("T")
 Step = Callable[[], Awaitable[object]]
 
 _RUSHED_S = 0.5  # the limit of each step once Ctrl-C has interrupted an end
@@ -46,6 +49,7 @@ class Ending:
     def __init__(self, name: str, limit_s: float | None) -> None:
         self.error: Exception | None = None
         self._name = name
+        self._pid = os.getpid()
         self._limit_s = limit_s
         self._task: _EndingTask | None = None
         self._work: asyncio.Task[object] | None = None  # runs `finish` or a step
@@ -63,7 +67,9 @@ class Ending:
         return self._task is not None and self._task.done()
 
     def start(self, *steps: Step, finish: Step | None = None) -> None:
-        """Start the end in the background, unless it has started."""
+        """Start the end in the background, unless it has started. A forked child gets ClientClosedError."""
+        if self._pid != os.getpid():
+            raise ClientClosedError(f"{self._name} belongs to process {self._pid}, which alone can end it")
         if self._task is None:
             self._is_finishing = finish is not None
             self._task = _EndingTask(self._end(finish, steps), name=f"end {self._name}")
@@ -192,12 +198,27 @@ def _endings_of_this_loop() -> list[Ending]:
 # -- ends that the program does not ask for ----------------------------------------------------------
 
 
-def when_dropped(handle: object, callback: Callable[[], object]) -> Callable[[], object]:
-    """Call `callback` on this event loop once `handle` is garbage. Return a function that withdraws this.
+def twin(original: T) -> T:
+    """Return a second object that shares all attributes with `original`.
+
+    Timers, connections and threads keep an object alive. If they refer to one twin and the program holds the
+    other, `when_dropped` can watch the latter, and no call has to be forwarded.
+    """
+    other = object.__new__(type(original))
+    other.__dict__ = original.__dict__
+    return other
+
+
+def when_dropped(
+    handle: object, callback: Callable[[], object], loop: asyncio.AbstractEventLoop | None = None
+) -> Callable[[], object]:
+    """Call `callback` on the event loop once `handle` is garbage. Return a function that withdraws this.
 
     `callback` must not refer to `handle`. A forked child never calls it.
     """
-    finalizer = weakref.finalize(handle, _call_soon, os.getpid(), asyncio.get_running_loop(), callback)
+    finalizer = weakref.finalize(
+        handle, _call_soon, os.getpid(), loop or asyncio.get_running_loop(), callback
+    )
     finalizer.atexit = False
     return finalizer.detach
 
@@ -218,9 +239,22 @@ def at_exit(close: Step) -> Callable[[], object]:
         for closed in [each for each in _exits.copy() if each.is_closed()]:
             _exits.pop(closed, None)
         _exits[loop] = _LoopExit(loop)
+        _watch_multiprocessing_exit(os.getpid())
     closes = _exits[loop].closes
     closes[key] = close
     return partial(closes.pop, key, None)
+
+
+async def close_all() -> None:
+    """Serve the `at_exit` registrations of this event loop, and wait for all its ends."""
+    registered = _exits.get(asyncio.get_running_loop())
+    while registered is not None and registered.closes:
+        key = next(reversed(registered.closes))
+        await registered.closes[key]()
+        registered.closes.pop(key, None)  # only now, so that a concurrent call waits as well
+    for ending in _endings_of_this_loop():
+        ending.hurry()
+        await ending.wait()
 
 
 class _LoopExit:
@@ -240,16 +274,9 @@ class _LoopExit:
         try:
             yield
         finally:
-            if asyncio._get_running_loop() is self._loop:
-                await self._close_all()
+            if asyncio._get_running_loop() is self._loop and self not in _inherited:
+                await close_all()
                 _exits.pop(self._loop, None)
-
-    async def _close_all(self) -> None:
-        while self.closes:
-            await self.closes.popitem()[1]()
-        for ending in _endings_of_this_loop():
-            ending.hurry()
-            await ending.wait()
 
     def close_from_outside(self) -> None:
         """Close everything, on the thread that runs the loop or else on this one. No thread is started."""
@@ -257,9 +284,9 @@ class _LoopExit:
         if not self.closes or loop.is_closed():
             return
         if not loop.is_running():
-            loop.run_until_complete(self._close_all())
+            loop.run_until_complete(close_all())
             return
-        closing = asyncio.run_coroutine_threadsafe(self._close_all(), loop)
+        closing = asyncio.run_coroutine_threadsafe(close_all(), loop)
         while loop.is_running() and not closing.done():
             with suppress(TimeoutError):
                 closing.result(_POLL_S)
@@ -274,24 +301,38 @@ def _disown_after_fork() -> None:
     _exits.clear()
 
 
+process_is_ending = threading.Event()  # set before the objects that are still open are closed
+
+
+def _end_process() -> None:
+    """Close what is open on any event loop, unless Python still waits for a thread that may use it."""
+    if all(each.daemon or each is threading.main_thread() for each in threading.enumerate()):
+        process_is_ending.set()
+        with suppress(KeyboardInterrupt, SystemExit):
+            for registered in reversed(_exits.copy().values()):
+                registered.close_from_outside()
+
+
+@cache
+def _watch_multiprocessing_exit(_pid: int) -> None:
+    """Use the finalizers of `multiprocessing`, because its forked workers skip the end of the interpreter."""
+    util = sys.modules.get("multiprocessing.util")
+    if util is None or util.process.parent_process() is None:
+        return
+    if sys.modules["multiprocessing"].get_start_method(allow_none=True) != "spawn":
+        util.Finalize(None, _end_process, exitpriority=-sys.maxsize)
+
+
 class _InterpreterExit:
     """Closes what is still open after the last `atexit` handler, since any handler may still use a client.
 
-    Python releases the handlers when it has called them all, and before it stops the daemon threads.
+    Python releases their arguments when it has called them all, and before it stops the daemon threads.
     """
 
-    def __init__(self) -> None:
-        self._is_exiting = False
-
-    def __call__(self) -> None:
-        self._is_exiting = True
-
     def __del__(self) -> None:
-        if self._is_exiting and not sys.is_finalizing():
-            with suppress(KeyboardInterrupt, SystemExit):
-                for each in reversed(_exits.copy().values()):
-                    each.close_from_outside()
+        if not (sys.is_finalizing() or threading.main_thread().is_alive()):
+            _end_process()
 
 
 os.register_at_fork(after_in_child=_disown_after_fork)
-atexit.register(_InterpreterExit())
+atexit.register(lambda _: None, _InterpreterExit())

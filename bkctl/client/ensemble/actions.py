@@ -26,6 +26,7 @@ from bkctl.formats.ledger_metadata import is_same_ledger
 from bkctl.metadata.ledgers import LedgerManager
 from bkctl.metadata.retry import STORE_UNAVAILABLE
 from bkctl.quorum.actions import Action, ChooseReplacements, WriteMetadata
+from bkctl.runtime import running_time
 from bkctl.runtime.tasks import cancel
 from bkctl.types import BookieId, BookieIndex, LedgerId, LedgerMetadata, MetadataState, Versioned
 
@@ -151,6 +152,17 @@ class ActionRunner:
         if not is_open or current.value.last_segment != known.last_segment:
             return None
         return await self._ledgers.write(self._ledger_id, with_spare(current.value, spare), current.version)
+
+    async def may_be_unclosed(self, timeout_s: float) -> bool:
+        """Return False if the store says in time that the ledger is closed, deleted or replaced."""
+        try:
+            read = self._ledgers.read(self._ledger_id)
+            current = (await running_time.wait_for(read, timeout_s)).value
+        except NoSuchLedgerOnMetadataServerError:
+            return False
+        except (BkctlError, TimeoutError):
+            return True
+        return not current.closed and is_same_ledger(current, self._machine.metadata)
 
     async def _choose(self, action: ChooseReplacements) -> None:
         machine = self._machine

@@ -391,6 +391,7 @@ class BookieChannel:
         for connection in connections:
             self._capabilities.lost(connection)
             self._notify_lost(connection, error)
+            connection.start_close(error)
         for connection in connections:
             await connection.close(error)
         await self._capabilities.close()

@@ -167,9 +167,13 @@ class BookieConnection(asyncio.Protocol, Generic[M]):
 
     async def close(self, error: BookKeeperError) -> None:
         """Close the connection, and fail all requests in flight with `error`."""
+        self.start_close(error)
+        await asyncio.shield(self._closed)
+
+    def start_close(self, error: BookKeeperError) -> None:
+        """Close the connection as `close` does, without waiting for its socket."""
         self._connecting.cancel()
         self._disconnect(error, notify=False)
-        await self._closed
 
     async def _connect(self) -> None:
         host = ""
@@ -188,7 +192,9 @@ class BookieConnection(asyncio.Protocol, Generic[M]):
             message = reason if reason.startswith((f"{about} ", f"{about}: ")) else f"{about}: {reason}"
             self._disconnect(_caused_by(failure, kind(message)))
 
-    def _connect_done(self, _task: asyncio.Task[None]) -> None:
+    def _connect_done(self, task: asyncio.Task[None]) -> None:
+        if task.cancelled() and not self._lost:  # the loop shuts down, and writers still need the bookie
+            self._disconnect(BookieHandleNotAvailableError(f"bookie {self._peer}: connecting was cancelled"))
         if not self._opened:  # uvloop then closes the socket without a callback, even after connection_made
             _settle(self._closed, None)
 

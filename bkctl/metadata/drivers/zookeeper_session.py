@@ -114,6 +114,7 @@ class ZooKeeperSession(SessionTree):
         self._client_id = 0, b""  # the session's id and password, which kazoo reports only while connected
         self._suspension: asyncio.TimerHandle | None = None
         self._abandoned: _AbandonedSession | None = None
+        self._stopping: asyncio.Future[None] | None = None
         self._opening = asyncio.Lock()
         self._settled = asyncio.Event()  # set when the session is connected or lost
         self._in_flight = asyncio.Semaphore(_IN_FLIGHT_MAX)
@@ -213,14 +214,15 @@ class ZooKeeperSession(SessionTree):
         await asyncio.sleep(0)  # let a pending session loss be handled first
 
     async def close(self) -> None:
-        if self._closed:
-            return
         self._mark_closed()
         self._end_suspension()
         self._settled.set()
         client, self._client = self._client, None
         if client is not None:
-            await asyncio.wait([_stop(client)], timeout=_CLOSE_S)
+            self._stopping = _stop(client)
+        if self._stopping is not None:  # also after a cancelled call, or else an exit would keep the session
+            await asyncio.wait([self._stopping], timeout=_CLOSE_S)
+            self._stopping = None
 
     def _unreachable(self, path: str) -> MetadataUnreachableError:
         limit_s = self._session_timeout_ms / 1000

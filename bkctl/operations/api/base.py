@@ -28,7 +28,7 @@ class AdminBase:
         settings: "ClientSettings | None" = None,
         client: "BookKeeper | None" = None,
     ) -> None:
-        self._store = store
+        self._session = store
         self._settings = settings  # None: the configuration of this process
         self._created_client = client
         self._audited = False  # whether its changes are added to the history of events
@@ -37,6 +37,12 @@ class AdminBase:
     def _require_writable(self, changes: bool = True) -> None:
         if changes and self._read_only:
             raise RefusedError("the admin's context is read-only; nothing was changed")
+
+    @property
+    def _store(self) -> "MetadataStore":
+        if self._created_client is not None:
+            self._created_client._require_own_loop()
+        return self._session
 
     @property
     def _client(self) -> "BookKeeper":
