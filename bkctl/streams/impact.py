@@ -28,6 +28,10 @@ class Impact(NamedTuple):
     records: int | None
     unread: dict[str, int | None]
 
+    def with_unconfirmed_end(self, subscribers: Sequence[Subscriber]) -> "Impact":
+        """Return the impact if uncounted records are destroyed too. A remaining count is a lower bound."""
+        return Impact(self.records or None, dict.fromkeys(each.subscriber_id for each in subscribers))
+
     def describe_records(self) -> str:
         return "an unknown number of records" if self.records is None else count_of(self.records, "record")
 

@@ -94,6 +94,7 @@ COMMAND_LINES = {
     "log lag": "",
     "log truncate": "orders --older-than 0s --unread-too --dry-run",
     "log verify": "orders",
+    "log recover": "orders",
     "log delete": "{doomed_stream}",
     "journal replay": "-c {conf} --dry-run",
     "journal list": "-j {journal}",

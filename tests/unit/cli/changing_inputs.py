@@ -118,6 +118,7 @@ FAILING = {
     "ledger recover": _RECOVERIES,
     "ledger write": ["1", "3", "99", "-E 9", "--id 1", f"1 {_INPUT}"],
     "log bind": ["/ledgers/inside", "relative"],
+    "log recover": ["missing", "orders --namespace /missing"],
     "log create": ["good .bad", "good --namespace /missing"],
     "log delete": ["nothing --confirm nothing", "orders --confirm wrong"],
     "log subscribers": [

@@ -42,6 +42,8 @@ if TYPE_CHECKING:
     from bkctl.client.bookkeeper import BookKeeper
     from bkctl.client.reader import LedgerReader
 
+_BUSY_S = 0.25  # a writer that adds nothing for this long counts as idle
+
 RangeArgument = Annotated[
     str,
     typer.Argument(
@@ -181,6 +183,23 @@ async def _read(
                 " --unconfirmed also reads entries after the last add confirmed"
             )
         await print_entries(reader, wanted.first, last, sink)
+        if wanted.last is None and wanted.first <= end and not reader.closed and not sink.full:
+            await _note_unconfirmed_entries(client, reader, password, end)
+
+
+async def _note_unconfirmed_entries(
+    client: "BookKeeper", reader: "LedgerReader", password: bytes | None, last: int
+) -> None:
+    """Report stored entries after `last`, unless a busy writer is about to confirm them."""
+    from bkctl.client.read.unconfirmed import UnconfirmedEntries
+
+    with suppress(ReadError):  # too few bookies respond, so there may be more
+        if not await UnconfirmedEntries(client.pool, reader, password).stays_unconfirmed(last + 1, _BUSY_S):
+            return
+    note(
+        f"ledger {reader.ledger_id} is not closed, and may have more entries after {last} that its writer "
+        "has not confirmed; --unconfirmed also reads those"
+    )
 
 
 async def _open_without_lac(

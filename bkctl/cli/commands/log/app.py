@@ -9,6 +9,7 @@ import typer
 from bkctl.cli import confirm
 from bkctl.cli.app import CommandGroup
 from bkctl.cli.commands.log.checks import check_creation, check_stream_names, require_no_writer
+from bkctl.cli.commands.log.end_check import END_COLUMN, response_limit_s, warn_if_unconfirmed
 from bkctl.cli.commands.log.namespace import (
     NamespaceOption,
     StreamArgument,
@@ -40,6 +41,7 @@ app.commands_of("bkctl.cli.commands.log.write", "write")
 app.commands_of("bkctl.cli.commands.log.read", "read", "tail")
 app.commands_of("bkctl.cli.commands.log.maintenance", "truncate", "lag", "subscribers")
 app.commands_of("bkctl.cli.commands.log.verify", "verify")
+app.commands_of("bkctl.cli.commands.log.recover", "recover")
 
 _STREAMS_AT_ONCE = 32
 _STREAM_COLUMNS = [
@@ -51,6 +53,7 @@ _STREAM_COLUMNS = [
     Column("oldest"),
     Column("max_txid", wide=True),
     Column("error", wide=True),
+    END_COLUMN,
 ]
 _SEGMENT_COLUMNS = [
     Column("segment"),
@@ -62,6 +65,7 @@ _SEGMENT_COLUMNS = [
     Column("last"),
     Column("completed"),
     Column("start_sequence_id", wide=True),
+    END_COLUMN,
 ]
 
 _BINDING_COLUMNS = [Column("namespace"), Column("servers"), Column("ledgers")]
@@ -247,6 +251,8 @@ async def _deletion_plan(namespace: str | None, stream: str) -> tuple[str, list[
                 await require_no_writer(logs, stream)
         end = Dlsn(segments[-1].number + 1 if segments else 1, 0, 0)
         impact = await impact_of(logs.positions(stream), segments, subscribers, end)
+        if await warn_if_unconfirmed(logs, namespace, stream) is not False:
+            impact = impact.with_unconfirmed_end(subscribers)
     # Readers do not see the last entries of an open segment until a writer recovers it.
     at_least = "at least " if impact.records is not None and segments and not segments[-1].completed else ""
     plan = f"deletes stream {stream} with {at_least}{impact.describe_records()}"
@@ -269,21 +275,26 @@ async def _names(namespace: str | None, directory: str) -> list[str]:
 async def _list(namespace: str | None, directory: str) -> None:
     rows = RowWriter("LogList", _STREAM_COLUMNS, global_options(), stream=sys.stdout, empty="no streams")
     names_only = rows.needs_only("stream")
-    from_metadata = [column.key for column in _STREAM_COLUMNS if column.key not in ("records", "error")]
-    counter = None if rows.needs_only(*from_metadata) else RecordCounter(global_options().timeout_s)
+    from_bookies = ("records", "error", END_COLUMN.key)
+    from_metadata = [column.key for column in _STREAM_COLUMNS if column.key not in from_bookies]
+    counter = None if rows.needs_only(*from_metadata) else RecordCounter(response_limit_s())
     async with namespace_to_read(namespace) as logs:
         async for names in logs.store.streams(directory):
             if names_only:
                 rows.write({"stream": name} for name in names)
             else:
                 for some in batched(names, _STREAMS_AT_ONCE):
-                    rows.write(await asyncio.gather(*(_stream_row(logs, name, counter) for name in some)))
+                    rows.write(
+                        await asyncio.gather(*(_stream_row(logs, namespace, name, counter) for name in some))
+                    )
             if rows.full:
                 break
     rows.end()
 
 
-async def _stream_row(logs: "LogNamespace", name: str, counter: RecordCounter | None) -> Row:
+async def _stream_row(
+    logs: "LogNamespace", namespace: str | None, name: str, counter: RecordCounter | None
+) -> Row:
     from bkctl.formats.log_record import TXID_MAX
     from bkctl.streams.lock import owner_of
     from bkctl.streams.segments import first_retained
@@ -303,6 +314,9 @@ async def _stream_row(logs: "LogNamespace", name: str, counter: RecordCounter | 
         state = "written"
     if counter is not None:
         row["records"], row["error"] = await counter.count(logs.positions(name), segments)
+        if row["error"] is None:
+            is_open = not all(segment.completed for segment in segments)
+            row[END_COLUMN.key] = is_open and await warn_if_unconfirmed(logs, namespace, name)
     oldest = first_retained(segments)
     return row | {
         "state": state,
@@ -315,7 +329,9 @@ async def _stream_row(logs: "LogNamespace", name: str, counter: RecordCounter | 
 
 async def _show(namespace: str | None, stream: str) -> list[Row]:
     async with namespace_to_read(namespace) as logs:
-        return [segment_row(segment) for segment in await logs.store.segments(stream)]
+        segments = await logs.store.segments(stream)
+        unconfirmed = await warn_if_unconfirmed(logs, namespace, stream)
+    return [{**segment_row(each), END_COLUMN.key: not each.completed and unconfirmed} for each in segments]
 
 
 def segment_row(segment: "LogSegment") -> Row:

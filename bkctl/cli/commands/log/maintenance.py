@@ -1,11 +1,13 @@
 """`bkctl log truncate`, `lag` and `subscribers`: manage the retention and the subscribers of streams."""
 
+from contextlib import suppress
 from typing import TYPE_CHECKING, Annotated, NamedTuple
 
 import typer
 
 from bkctl.cli import confirm
 from bkctl.cli.commands.log.app import segment_row
+from bkctl.cli.commands.log.end_check import END_COLUMN, response_limit_s, warn_if_unconfirmed
 from bkctl.cli.commands.log.namespace import (
     NamespaceOption,
     StreamArgument,
@@ -21,7 +23,7 @@ from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.options import is_dry_run
 from bkctl.cli.render import Column, Row, emit
 from bkctl.cli.traits import Traits
-from bkctl.errors import BadInputError, NotFoundError
+from bkctl.errors import BadInputError, BkctlError, NotFoundError, PositionBeyondEndError
 from bkctl.filters.quantities import parse_duration_ms
 from bkctl.formats import dlsn
 from bkctl.formats.dlsn import Dlsn
@@ -31,9 +33,11 @@ if TYPE_CHECKING:
     from bkctl.formats.log_segment import LogSegment
     from bkctl.streams.impact import Impact
     from bkctl.streams.namespace import LogNamespace
+    from bkctl.streams.retention import Subscriber
 
 _DELETED_COLUMNS = [Column("segment"), Column("ledger_id"), Column("records"), Column("completed")]
 
+_BEYOND_COLUMN = Column("beyond_end", wide=True, only="people")
 _SUBSCRIBER_COLUMNS = [Column("subscriber"), Column("position")]
 
 
@@ -133,6 +137,8 @@ async def _plan_truncation(
 
     async with namespace_to_read(namespace) as logs:
         upkeep = logs.upkeep(stream)
+        if await logs.store.exists(stream):
+            await warn_if_unconfirmed(logs, namespace, stream)
         if end is None:
             assert age_ms is not None
             old = await upkeep.older_than(age_ms, unread_too=unread_too)
@@ -227,9 +233,33 @@ async def _subscribers(
             await upkeep.commit(name, position)
         if forget is not None:
             await upkeep.forget(forget)
-        return [
-            {"subscriber": s.subscriber_id, "position": str(s.position)} for s in await upkeep.subscribers()
-        ]
+        found = await upkeep.subscribers()
+        await _warn_if_beyond_end(logs, stream, [s for s in found if not changes or s.subscriber_id == name])
+        return [{"subscriber": s.subscriber_id, "position": str(s.position)} for s in found]
+
+
+async def _warn_if_beyond_end(
+    logs: "LogNamespace", stream: str, found: "list[Subscriber]"
+) -> "list[Subscriber]":
+    """Report and return the subscribers that are known to be beyond the end of the stream."""
+    from bkctl.runtime import running_time
+    from bkctl.streams.stream_end import StreamEnd
+
+    end, beyond = StreamEnd(logs.store, logs.client, stream, logs.password), []
+    with suppress(BkctlError, TimeoutError):  # positions can be shown and set without bookies
+        segments = await logs.store.segments(stream) if found else []
+        for subscriber in found:
+            try:
+                async with running_time.timeout(response_limit_s()):
+                    await end.require_reached(subscriber.position.following(), segments)
+            except PositionBeyondEndError:
+                beyond.append(subscriber)
+                confirm.note(
+                    f"warning: subscriber {subscriber.subscriber_id} is at {subscriber.position}, beyond the "
+                    f"end of stream {stream}; correct it with 'bkctl log subscribers --set' or '--forget'",
+                    despite_quiet=True,
+                )
+    return beyond
 
 
 @Traits(watch=True)
@@ -253,13 +283,13 @@ def lag(
     LOST is the number of records that were truncated before the subscriber read them; it is empty if that
     cannot be determined any more.
 
-    Exit code 10: with --max, a subscriber is further behind, or has lost records.
+    Exit code 10: with --max, a subscriber is further behind, is beyond the end, or has lost records.
     """
     rows = run(_lag(namespace, streams or []))
     emit(
         "LogLagList",
         rows,
-        [Column(key) for key in ("stream", "subscriber", "position", "lag", "lost")],
+        [*map(Column, ("stream", "subscriber", "position", "lag", "lost")), END_COLUMN, _BEYOND_COLUMN],
         empty="no subscribers",
     )
     if most is not None and any(row["lag"] is None or row["lag"] > most or row["lost"] != 0 for row in rows):
@@ -273,10 +303,10 @@ async def _lag(namespace: str | None, streams: list[str]) -> list[Row]:
         else:
             for stream in streams:
                 await logs.store.versions(stream)
-        return [row for stream in streams for row in await _lags(logs, stream)]
+        return [row for stream in streams for row in await _lags(logs, namespace, stream)]
 
 
-async def _lags(logs: "LogNamespace", stream: str) -> list[Row]:
+async def _lags(logs: "LogNamespace", namespace: str | None, stream: str) -> list[Row]:
     from bkctl.streams.impact import count_until
     from bkctl.streams.segments import retained_from
 
@@ -288,9 +318,11 @@ async def _lags(logs: "LogNamespace", stream: str) -> list[Row]:
     segments = await logs.store.segments(stream)
     starts = [subscriber.position.following() for subscriber in found]
     losses = await count_until(positions, segments, starts, retained_from(segments))
+    unconfirmed = await warn_if_unconfirmed(logs, namespace, stream)
+    beyond = await _warn_if_beyond_end(logs, stream, found)
     rows: list[Row] = []
     for subscriber, lost in zip(found, losses, strict=True):
-        behind: int | None = 0
+        behind: int | None = None if subscriber in beyond else 0
         if last is not None and subscriber.position < last.dlsn:
             behind = await positions.count_after(subscriber.position, last)
         rows.append(
@@ -300,6 +332,8 @@ async def _lags(logs: "LogNamespace", stream: str) -> list[Row]:
                 "position": str(subscriber.position),
                 "lag": behind,
                 "lost": lost,
+                END_COLUMN.key: unconfirmed,
+                _BEYOND_COLUMN.key: subscriber in beyond,
             }
         )
     return rows

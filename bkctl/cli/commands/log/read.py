@@ -4,11 +4,13 @@ import sys
 from collections.abc import Sequence
 from contextlib import AsyncExitStack, aclosing, nullcontext
 from dataclasses import dataclass, replace
+from functools import partial
 from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
 from bkctl.cli.arguments import EntryPer, Hex, Raw
+from bkctl.cli.commands.log.end_check import warn_if_unconfirmed
 from bkctl.cli.commands.log.namespace import (
     NamespaceOption,
     StreamArgument,
@@ -66,6 +68,7 @@ Subscriber = Annotated[
 ]
 NoCommit = Annotated[bool, typer.Option("--no-commit", help="Leave the position of --subscriber unchanged.")]
 _EXISTS_INTERVAL_S = 0.5
+_IDLE_S, _IDLE_S_MAX = 2.0, 60.0
 
 _COLUMNS = [
     Column("dlsn"),
@@ -98,7 +101,8 @@ def read(
 
     The output is a table on a terminal, and otherwise JSON lines. --since is exact if transaction ids are
     timestamps in ms, as `bkctl log write` assigns them; otherwise reading starts with the segment of that
-    time. Records that are truncated before they are read are reported on stderr.
+    time. Records that are truncated before they are read are reported on stderr, and so are records that a
+    killed writer has left unconfirmed. A position beyond the end of the stream is an error.
 
     Exit code 7: records were skipped that an operator has given up, or that the subscriber had not read.
     """
@@ -232,6 +236,7 @@ def _sink(raw: bool, framing: Framing, hexadecimal: bool) -> _Sink:
 
 
 async def _read(request: _Request, sink: _Sink) -> None:
+    from bkctl.runtime.tasks import supervised
     from bkctl.streams.reader_state import GivenUpGap
     from bkctl.streams.start import OLDEST, Last
 
@@ -249,9 +254,31 @@ async def _read(request: _Request, sink: _Sink) -> None:
         )
         subscription = await _subscribe(logs, request, reader)
         async with nullcontext() if subscription is None else subscription.committing():
-            await _print_records(reader, sink, subscription, follows=request.follows)
+            async with (
+                supervised(partial(_check_when_idle, logs, request, reader))
+                if request.follows
+                else nullcontext()
+            ):
+                is_at_end = await _print_records(reader, sink, subscription, follows=request.follows)
+        if is_at_end:
+            await warn_if_unconfirmed(logs, request.namespace, request.stream)
     if any(request.subscriber_id is not None or isinstance(gap, GivenUpGap) for gap in reader.gaps):
         raise typer.Exit(ExitCode.INTEGRITY)
+
+
+async def _check_when_idle(logs: "LogNamespace", request: _Request, reader: "LogReader") -> None:
+    """Check the end at growing intervals while a follower receives nothing, and warn once for each pause."""
+    import asyncio
+
+    position, idle_s, due_s = reader.position, 0.0, _IDLE_S
+    while True:
+        await asyncio.sleep(_IDLE_S)
+        idle_s += _IDLE_S
+        if reader.position != position:
+            position, idle_s, due_s = reader.position, 0.0, _IDLE_S
+        elif idle_s >= due_s:
+            unconfirmed = await warn_if_unconfirmed(logs, request.namespace, request.stream, follows=True)
+            due_s = float("inf") if unconfirmed else idle_s + min(idle_s, _IDLE_S_MAX)
 
 
 async def _open_namespace(request: _Request, stack: AsyncExitStack) -> "tuple[LogNamespace, bool]":
@@ -305,10 +332,11 @@ async def _subscribe(logs: "LogNamespace", request: _Request, reader: "LogReader
 
 async def _print_records(
     reader: "LogReader", sink: _Sink, subscription: "Subscription | None", *, follows: bool
-) -> None:
+) -> bool:
+    """Print the records, and return whether the end was reached before --limit."""
     # The sink applies --limit too, but a subscriber must know which record was printed last.
     left = None if subscription is None else global_options().limit
-    last = None
+    last, is_at_end = None, False
     async with aclosing(reader.batches()) as batches:
         async for batch in batches:
             records = batch if left is None else batch[:left]
@@ -324,6 +352,7 @@ async def _print_records(
             if sink.full or left == 0:
                 break
         else:
+            is_at_end = True
             if reader.gaps:  # a gap at the end is reported only once
                 last = reader.position
     if subscription is not None and isinstance(sink, _RowSink) and sink.query_omits_rows():
@@ -331,6 +360,7 @@ async def _print_records(
     sink.end()
     if subscription is not None and last is not None:
         subscription.flushed = last
+    return is_at_end
 
 
 def _report_gap(gap: "Gap") -> None:

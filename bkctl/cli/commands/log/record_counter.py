@@ -10,15 +10,14 @@ if TYPE_CHECKING:
     from bkctl.formats.log_segment import LogSegment
     from bkctl.streams.positions import Positions
 
-_RESPONSE_S = 4.0  # below a read's timeout, so that hung bookies are recognized here
 _NO_RESPONSE = "the open segment was not counted, because bookies do not respond"
 
 
 class RecordCounter:
     """Asks the bookies for the records of open segments, until the first timeout."""
 
-    def __init__(self, command_timeout_s: float | None) -> None:
-        self._timeout_s = min(_RESPONSE_S, command_timeout_s / 3) if command_timeout_s else _RESPONSE_S
+    def __init__(self, timeout_s: float) -> None:
+        self._timeout_s = timeout_s
         self._has_timed_out = False
 
     async def count(

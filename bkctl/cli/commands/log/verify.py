@@ -4,6 +4,7 @@ import sys
 
 import typer
 
+from bkctl.cli.commands.log.end_check import END_COLUMN, warn_if_unconfirmed
 from bkctl.cli.commands.log.namespace import NamespaceOption, StreamArgument, namespace_to_read
 from bkctl.cli.confirm import note
 from bkctl.cli.event_loop import run
@@ -19,6 +20,7 @@ _COLUMNS = [
     Column("records"),
     Column("entry_id"),
     Column("error"),
+    END_COLUMN,
 ]
 
 
@@ -40,10 +42,13 @@ async def _verify(namespace: str | None, stream: str) -> bool:
     from bkctl.streams.check import StreamFinding, check_stream
 
     whole, checked = True, 0
+    unconfirmed: bool | None = False
     rows = RowWriter("LogCheckList", _COLUMNS, global_options(), stream=sys.stdout, empty="")
     async with namespace_to_read(namespace) as logs:
         async for segment, records, findings in check_stream(logs.store, logs.client, stream, logs.password):
             whole, checked = whole and not findings, checked + 1
+            if not segment.completed:
+                unconfirmed = await warn_if_unconfirmed(logs, namespace, stream)
             rows.write(
                 {
                     "segment": segment.number,
@@ -52,10 +57,12 @@ async def _verify(namespace: str | None, stream: str) -> bool:
                     "records": records,
                     "entry_id": finding.entry_id,
                     "error": finding.what or None,
+                    END_COLUMN.key: not segment.completed and unconfirmed,
                 }
                 for finding in findings or [StreamFinding(segment.number, None, "")]
             )
     rows.end()
     if whole:
-        note(f"checked {count_of(checked, 'segment')} of stream {stream}: no problems")
+        scope = "" if unconfirmed is False else " in the confirmed records"
+        note(f"checked {count_of(checked, 'segment')} of stream {stream}: no problems{scope}")
     return whole

@@ -1,0 +1,57 @@
+"""Warns that a stream may have more records than a command shows or counts."""
+
+import shlex
+from typing import TYPE_CHECKING
+
+from bkctl.cli.confirm import note
+from bkctl.cli.options import global_options
+from bkctl.cli.render import Column
+from bkctl.errors import BkctlError
+from bkctl.runtime import running_time
+
+if TYPE_CHECKING:
+    from bkctl.streams.namespace import LogNamespace
+
+END_COLUMN = Column("end_unconfirmed", wide=True, only="people")
+_RESPONSE_S = 4.0  # below a read's timeout, so that hung bookies are recognized here
+
+
+def response_limit_s() -> float:
+    """Return how long a command waits for bookies if it can finish without them."""
+    timeout_s = global_options().timeout_s
+    return min(_RESPONSE_S, timeout_s / 3) if timeout_s else _RESPONSE_S
+
+
+async def warn_if_unconfirmed(
+    logs: "LogNamespace", namespace: str | None, stream: str, *, follows: bool = False
+) -> bool | None:
+    """Return whether the end is unconfirmed, or None if that is unknown. Both cases cause a warning."""
+    limit_s = response_limit_s()
+    try:
+        async with running_time.timeout(limit_s):
+            end = await logs.positions(stream).unconfirmed_end(wait_ms=limit_s / 2 * 1000)
+    except (BkctlError, TimeoutError) as error:
+        reason = str(error) or f"no response within {limit_s:.2g} s"
+        if not follows:  # a follower reports outages itself
+            note(
+                f"warning: cannot tell whether stream {stream} has more records: {reason}", despite_quiet=True
+            )
+        return None
+    if end is None:
+        return False
+    cause = "its writer ended without confirming them; to get them"
+    if end.writer is not None:
+        cause = f"its writer {end.writer} has not confirmed them; if that writer has died"
+    note(
+        f"warning: stream {stream} may have more records from {end.position} on, because {cause}, run: "
+        f"{_recovery_command(namespace, stream)}",
+        despite_quiet=True,
+    )
+    return True
+
+
+def _recovery_command(namespace: str | None, stream: str) -> str:
+    options, words = global_options(), ["bkctl", "log", "recover"]
+    selection = {"-C": options.context, "-u": options.metadata_uri, "--namespace": namespace}
+    words += [word for option, value in selection.items() if value for word in (option, value)]
+    return shlex.join([*words, *(["--"] if stream.startswith("-") else []), stream])
