@@ -45,6 +45,7 @@ class BookieAddresses:
         self._refreshing: asyncio.Task[None] | None = None
         self._awaited: set[BookieId] = set()  # their cached registrations have ended
         self._watches = WatchTasks(tree)
+        self._watchers: dict[BookieId, Watcher] = {}  # of the latest lookups
         self._is_closed = False
         tree.on_session(self._session_changed)
 
@@ -116,7 +117,15 @@ class BookieAddresses:
         return target
 
     async def _look_up_and_watch(self, bookie_id: BookieId) -> BookieTarget:
-        target = await self._registration.locate(bookie_id, partial(self._changed, bookie_id))
+        watcher = partial(self._changed, bookie_id)
+        try:
+            target = await self._registration.locate(bookie_id, watcher)
+        except BaseException:
+            self._tree.unwatch(watcher)
+            raise
+        if bookie_id in self._watchers:  # otherwise every connection to the bookie would add a watch
+            self._tree.unwatch(self._watchers[bookie_id])
+        self._watchers[bookie_id] = watcher
         self._cached[bookie_id] = target, self._tree.session_id
         return target
 

@@ -67,6 +67,7 @@ class EventObserver:
 
     async def _try_election(self) -> bool:
         tree, path = self._store.tree, f"{self._history.path}/observer"
+        tree.unwatch(self._on_election)  # a failed attempt may have left its watch
         self._election_changed.clear()
         if (found := await tree.exists(path, self._on_election)) is None:
             await self._history.create_parents()

@@ -14,7 +14,7 @@ from bkctl.formats import gap_check as fmt
 from bkctl.formats.gap_check import GapCheckProgress
 from bkctl.metadata.api import MetadataTree
 from bkctl.metadata.generations import timeline_path
-from bkctl.metadata.watcher import event_watcher
+from bkctl.metadata.watcher import event_watcher, watch_until
 
 
 class GapCheckNodes:
@@ -27,13 +27,16 @@ class GapCheckNodes:
 
     async def wait_until_elected(self) -> asyncio.Event:
         """Wait until this session runs the check, and return an event that is set when that is in doubt."""
-        while True:
-            changed = asyncio.Event()
+
+        async def attempt(changed: asyncio.Event) -> bool:
             await self._tree.create_if_missing(self._owner_path, ephemeral=True)
             if (found := await self._tree.exists(self._owner_path, event_watcher(changed))) is not None:
                 if found.owner == self._tree.session_id:
-                    return changed
+                    return True
                 await changed.wait()
+            return False
+
+        return await watch_until(self._tree, attempt)
 
     async def read(self) -> GapCheckProgress | None:
         """Return the progress, or None if there is none. Raises CorruptDataError."""

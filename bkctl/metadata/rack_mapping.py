@@ -94,6 +94,7 @@ class RackMapping:
 
     async def _read(self) -> None:
         self._current = True  # set first, so that a change during the read resets it
+        self._tree.unwatch(self._changed)  # only one of the watched paths has changed
         try:
             self.groups = await read_groups(self._tree, self._root, self._changed)
             self._racks, self.fault = rack_map.racks_of(self.groups), ""

@@ -18,7 +18,7 @@ from bkctl.formats import underreplication as fmt
 from bkctl.formats.bounded_json import parse_json
 from bkctl.formats.underreplication import Check, UnderreplicatedLedger
 from bkctl.metadata.api import ANY_VERSION, CreateOp, DeleteOp, MetadataTree, Stat, Watcher
-from bkctl.metadata.watcher import WatchTasks, event_watcher
+from bkctl.metadata.watcher import WatchTasks, event_watcher, watch_until
 from bkctl.runtime.batches import batched
 from bkctl.runtime.tasks import map_concurrently
 from bkctl.types import BookieId, LedgerId, Versioned
@@ -339,8 +339,8 @@ class Underreplication:
         """
         votes, leader = f"{self._base}/auditorelection", f"{self._base}/leader"
         await self._tree.create_if_missing(votes)
-        while True:
-            in_doubt = asyncio.Event()
+
+        async def attempt(in_doubt: asyncio.Event) -> bool:
             own, predecessor = await self._own_vote(votes)
             if own is None:
                 vote = fmt.encode_bookie(bookie_id)
@@ -351,14 +351,17 @@ class Underreplication:
             else:
                 await self._tree.create_if_missing(leader, json.dumps(bookie_id).encode(), ephemeral=True)
                 if not await self._is_own(own, event_watcher(in_doubt)):
-                    continue
+                    return False
                 found = await self._tree.exists(leader, event_watcher(in_doubt))
                 if found is None:  # the other auditor has just left
-                    continue
+                    return False
                 if found.owner == self._tree.session_id:
                     await self._tree.set(votes, fmt.encode_bookie(bookie_id), ANY_VERSION)
-                    return in_doubt
+                    return True
                 await in_doubt.wait()
+            return False
+
+        return await watch_until(self._tree, attempt)
 
     async def _own_vote(self, votes: str) -> tuple[str | None, str | None]:
         """Return the paths of this session's first vote and of the vote before it."""

@@ -89,3 +89,20 @@ def watching(tree: MetadataTree, event: asyncio.Event) -> Iterator[Watcher]:
         yield watcher
     finally:
         tree.unwatch(watcher)
+
+
+async def watch_until(
+    tree: MetadataTree, attempt: Callable[[asyncio.Event], Awaitable[bool]]
+) -> asyncio.Event:
+    """Repeat `attempt` with a new event until it returns True, and return that event.
+
+    Only the watches of its `event_watcher` remain. The caller removes them with `watching`.
+    """
+    while True:
+        event, succeeded = asyncio.Event(), False
+        try:
+            if succeeded := await attempt(event):
+                return event
+        finally:
+            if not succeeded:
+                tree.unwatch(event_watcher(event))

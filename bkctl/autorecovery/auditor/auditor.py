@@ -19,6 +19,7 @@ from bkctl.autorecovery.statistics import AuditorStatistics
 from bkctl.client.bookkeeper import BookKeeper
 from bkctl.errors import BkctlError, MetadataStoreError
 from bkctl.metadata.underreplication import LostBookieDelay
+from bkctl.metadata.watcher import watching
 from bkctl.runtime.tasks import run_all, wait_for
 from bkctl.types import BookieId
 
@@ -79,7 +80,8 @@ class Auditor:
                 await self._underreplication.set_lost_bookie_delay(self._delay_s, if_missing=True)
                 in_doubt = await self._underreplication.wait_until_elected(self._bookie_id)
                 log.info("%s is the auditor of this cluster now", self._bookie_id)
-                await self._guard.run(self._work(), in_doubt)
+                with watching(self._store.tree, in_doubt):
+                    await self._guard.run(self._work(), in_doubt)
                 log.info("%s may not be the auditor any more, and stops auditing", self._bookie_id)
             except MetadataStoreError as error:
                 log.info("the auditor is waiting for the metadata store: %s", error)

@@ -30,6 +30,7 @@ from bkctl.autorecovery.session_guard import SessionGuard
 from bkctl.errors import BkctlError, MetadataStoreError, NotEnoughBookiesError
 from bkctl.formats.entry import read_header
 from bkctl.metadata.gap_check import GapCheckNodes
+from bkctl.metadata.watcher import watching
 from bkctl.quorum.lac import NEGATIVE
 from bkctl.replicas.fragments import LedgerFragment
 from bkctl.runtime.batches import batched
@@ -76,7 +77,8 @@ class GapCheck:
             try:
                 await self._store.tree.connected()
                 in_doubt = await self._nodes.wait_until_elected()
-                await self._guard.run(self._work(), in_doubt)
+                with watching(self._store.tree, in_doubt):
+                    await self._guard.run(self._work(), in_doubt)
             except BkctlError as error:
                 level = logging.INFO if isinstance(error, MetadataStoreError) else logging.WARNING
                 log.log(level, "the gap check is interrupted, and will continue: %s", error)

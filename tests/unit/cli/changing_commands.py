@@ -8,6 +8,7 @@ import shutil
 from collections.abc import Callable
 from dataclasses import dataclass
 
+from bkctl.streams import BlockingLogNamespace
 from tests.unit.cli.small_cluster import STOPPED, SmallCluster
 
 ASKS = "prompt"  # the command describes the change and asks for confirmation
@@ -99,6 +100,18 @@ def lost_entry(cluster: SmallCluster) -> None:
         bodies[4] = bodies[4][:-1] + b"?"
 
 
+def killed_stream_writer(cluster: SmallCluster, stream: str = "orders") -> None:
+    """The stream ends with two acknowledged records in an entry that nothing confirms."""
+    known = {ledger_id for bookie in cluster.bookies.values() for ledger_id in bookie.entries}
+    with BlockingLogNamespace(cluster.uri) as logs:
+        writer = logs.writer(stream)
+        writer.write_many([b"last but one", b"last"])
+        writer.abandon()
+    for bookie in cluster.bookies.values():
+        for ledger_id in bookie.entries.keys() - known:
+            bookie.entries[ledger_id] = {n: body for n, body in bookie.entries[ledger_id].items() if n == 0}
+
+
 def full_disk(cluster: SmallCluster) -> None:
     cluster["a"].free_bytes = 1 << 20
 
@@ -152,6 +165,7 @@ ROWS = {
     "ledger accept-loss": Row("1 --confirm 1", "--dry-run", GIVEN_UP, _PART, lost_entry),
     "ledger delete": Row("1 3 --confirm 2", ASKS, LEDGERS, _PART, over=9),
     "log write": Row("orders {work}/entries --entry-per file", left="an open segment", makes=True),
+    "log recover": Row("orders", left="an open segment", before=killed_stream_writer),
     "log truncate": Row("orders --before 2,0,0 --confirm orders", "--dry-run", ALL, _PART),
     "log subscribers": Row("orders --forget me --yes", ASKS, ALL),
     "log bind": Row("/other"),

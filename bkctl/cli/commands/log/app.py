@@ -9,7 +9,7 @@ import typer
 from bkctl.cli import confirm
 from bkctl.cli.app import CommandGroup
 from bkctl.cli.commands.log.checks import check_creation, check_stream_names, require_no_writer
-from bkctl.cli.commands.log.end_check import END_COLUMN, response_limit_s, warn_if_unconfirmed
+from bkctl.cli.commands.log.end_check import response_limit_s, warn_if_unconfirmed
 from bkctl.cli.commands.log.namespace import (
     NamespaceOption,
     StreamArgument,
@@ -53,7 +53,6 @@ _STREAM_COLUMNS = [
     Column("oldest"),
     Column("max_txid", wide=True),
     Column("error", wide=True),
-    END_COLUMN,
 ]
 _SEGMENT_COLUMNS = [
     Column("segment"),
@@ -65,7 +64,6 @@ _SEGMENT_COLUMNS = [
     Column("last"),
     Column("completed"),
     Column("start_sequence_id", wide=True),
-    END_COLUMN,
 ]
 
 _BINDING_COLUMNS = [Column("namespace"), Column("servers"), Column("ledgers")]
@@ -275,8 +273,7 @@ async def _names(namespace: str | None, directory: str) -> list[str]:
 async def _list(namespace: str | None, directory: str) -> None:
     rows = RowWriter("LogList", _STREAM_COLUMNS, global_options(), stream=sys.stdout, empty="no streams")
     names_only = rows.needs_only("stream")
-    from_bookies = ("records", "error", END_COLUMN.key)
-    from_metadata = [column.key for column in _STREAM_COLUMNS if column.key not in from_bookies]
+    from_metadata = [column.key for column in _STREAM_COLUMNS if column.key not in ("records", "error")]
     counter = None if rows.needs_only(*from_metadata) else RecordCounter(response_limit_s())
     async with namespace_to_read(namespace) as logs:
         async for names in logs.store.streams(directory):
@@ -300,7 +297,7 @@ async def _stream_row(
     from bkctl.streams.segments import first_retained
 
     row: dict[str, object] = dict.fromkeys(column.key for column in _STREAM_COLUMNS)
-    row["stream"] = name
+    row |= {"stream": name, "end_unconfirmed": None}
     try:
         max_txid, segments, writer = await asyncio.gather(
             logs.store.max_txid(name), logs.store.segments(name), owner_of(logs.store, name)
@@ -316,7 +313,7 @@ async def _stream_row(
         row["records"], row["error"] = await counter.count(logs.positions(name), segments)
         if row["error"] is None:
             is_open = not all(segment.completed for segment in segments)
-            row[END_COLUMN.key] = is_open and await warn_if_unconfirmed(logs, namespace, name)
+            row["end_unconfirmed"] = is_open and await warn_if_unconfirmed(logs, namespace, name)
     oldest = first_retained(segments)
     return row | {
         "state": state,
@@ -331,7 +328,7 @@ async def _show(namespace: str | None, stream: str) -> list[Row]:
     async with namespace_to_read(namespace) as logs:
         segments = await logs.store.segments(stream)
         unconfirmed = await warn_if_unconfirmed(logs, namespace, stream)
-    return [{**segment_row(each), END_COLUMN.key: not each.completed and unconfirmed} for each in segments]
+    return [{**segment_row(each), "end_unconfirmed": not each.completed and unconfirmed} for each in segments]
 
 
 def segment_row(segment: "LogSegment") -> Row:

@@ -5,14 +5,12 @@ from typing import TYPE_CHECKING
 
 from bkctl.cli.confirm import note
 from bkctl.cli.options import global_options
-from bkctl.cli.render import Column
 from bkctl.errors import BkctlError
 from bkctl.runtime import running_time
 
 if TYPE_CHECKING:
     from bkctl.streams.namespace import LogNamespace
 
-END_COLUMN = Column("end_unconfirmed", wide=True, only="people")
 _RESPONSE_S = 4.0  # below a read's timeout, so that hung bookies are recognized here
 
 
@@ -52,6 +50,11 @@ async def warn_if_unconfirmed(
 
 def _recovery_command(namespace: str | None, stream: str) -> str:
     options, words = global_options(), ["bkctl", "log", "recover"]
-    selection = {"-C": options.context, "-u": options.metadata_uri, "--namespace": namespace}
-    words += [word for option, value in selection.items() if value for word in (option, value)]
+    selection = {
+        "-C": options.context,
+        "-u": options.metadata_uri,
+        "-c": options.bookie_conf,
+        "--namespace": namespace,
+    }
+    words += [word for option, value in selection.items() if value for word in (option, str(value))]
     return shlex.join([*words, *(["--"] if stream.startswith("-") else []), stream])

@@ -7,7 +7,7 @@ import typer
 
 from bkctl.cli import confirm
 from bkctl.cli.commands.log.app import segment_row
-from bkctl.cli.commands.log.end_check import END_COLUMN, response_limit_s, warn_if_unconfirmed
+from bkctl.cli.commands.log.end_check import response_limit_s, warn_if_unconfirmed
 from bkctl.cli.commands.log.namespace import (
     NamespaceOption,
     StreamArgument,
@@ -37,7 +37,6 @@ if TYPE_CHECKING:
 
 _DELETED_COLUMNS = [Column("segment"), Column("ledger_id"), Column("records"), Column("completed")]
 
-_BEYOND_COLUMN = Column("beyond_end", wide=True, only="people")
 _SUBSCRIBER_COLUMNS = [Column("subscriber"), Column("position")]
 
 
@@ -289,7 +288,7 @@ def lag(
     emit(
         "LogLagList",
         rows,
-        [*map(Column, ("stream", "subscriber", "position", "lag", "lost")), END_COLUMN, _BEYOND_COLUMN],
+        [Column(key) for key in ("stream", "subscriber", "position", "lag", "lost")],
         empty="no subscribers",
     )
     if most is not None and any(row["lag"] is None or row["lag"] > most or row["lost"] != 0 for row in rows):
@@ -332,8 +331,8 @@ async def _lags(logs: "LogNamespace", namespace: str | None, stream: str) -> lis
                 "position": str(subscriber.position),
                 "lag": behind,
                 "lost": lost,
-                END_COLUMN.key: unconfirmed,
-                _BEYOND_COLUMN.key: subscriber in beyond,
+                "end_unconfirmed": unconfirmed,
+                "beyond_end": subscriber in beyond,
             }
         )
     return rows

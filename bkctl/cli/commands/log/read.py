@@ -253,13 +253,12 @@ async def _read(request: _Request, sink: _Sink) -> None:
             on_gap=_report_gap,
         )
         subscription = await _subscribe(logs, request, reader)
-        async with nullcontext() if subscription is None else subscription.committing():
-            async with (
-                supervised(partial(_check_when_idle, logs, request, reader))
-                if request.follows
-                else nullcontext()
-            ):
-                is_at_end = await _print_records(reader, sink, subscription, follows=request.follows)
+        check = partial(_check_when_idle, logs, request, reader)
+        async with (
+            nullcontext() if subscription is None else subscription.committing(),
+            supervised(check) if request.follows else nullcontext(),
+        ):
+            is_at_end = await _print_records(reader, sink, subscription, follows=request.follows)
         if is_at_end:
             await warn_if_unconfirmed(logs, request.namespace, request.stream)
     if any(request.subscriber_id is not None or isinstance(gap, GivenUpGap) for gap in reader.gaps):

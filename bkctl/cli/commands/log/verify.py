@@ -4,7 +4,7 @@ import sys
 
 import typer
 
-from bkctl.cli.commands.log.end_check import END_COLUMN, warn_if_unconfirmed
+from bkctl.cli.commands.log.end_check import warn_if_unconfirmed
 from bkctl.cli.commands.log.namespace import NamespaceOption, StreamArgument, namespace_to_read
 from bkctl.cli.confirm import note
 from bkctl.cli.event_loop import run
@@ -20,7 +20,6 @@ _COLUMNS = [
     Column("records"),
     Column("entry_id"),
     Column("error"),
-    END_COLUMN,
 ]
 
 
@@ -57,7 +56,7 @@ async def _verify(namespace: str | None, stream: str) -> bool:
                     "records": records,
                     "entry_id": finding.entry_id,
                     "error": finding.what or None,
-                    END_COLUMN.key: not segment.completed and unconfirmed,
+                    "end_unconfirmed": not segment.completed and unconfirmed,
                 }
                 for finding in findings or [StreamFinding(segment.number, None, "")]
             )
