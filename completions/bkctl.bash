@@ -78,7 +78,7 @@ _bkctl_node() { # PATH: sets verbs, options (NAME=VALUES where they take one) an
     ' ledger import') options='--new-ids -E= --ensemble= -Q= --write-quorum= -A= -a= --ack-quorum= --dry-run --no-headers --query= -h --help' places='@files' ;;
     ' ledger lac') options='--password-file=@files --no-headers --query= -h --help' places='@ledgers' ;;
     ' ledger accept-loss') options='--lost-bookie=@bookies --dry-run --confirm= --no-headers --query= -h --help' places='@ledgers...' ;;
-    ' log') verbs='write read tail truncate lag subscribers verify bind create list show delete' aliases='ls=list describe=show get=show info=show inspect=show rm=delete remove=delete del=delete add=create new=create cat=read check=verify' options='-h --help' ;;
+    ' log') verbs='write read tail truncate lag subscribers verify recover bind create list show delete' aliases='ls=list describe=show get=show info=show inspect=show rm=delete remove=delete del=delete add=create new=create cat=read check=verify' options='-h --help' ;;
     ' log write') options='--entry-per=line|len|none|file --txid= --take-over --wait= --max-outage= --accept-lost --compression=none|lz4 --ids -E= --ensemble= -Q= --write-quorum= -A= -a= --ack-quorum= --namespace= --dry-run --no-headers --query= -h --help' places='@streams @files...' ;;
     ' log read') options='--from= --txid= --since= --subscriber= --no-commit --raw --entry-per=line|len|none|file --hex --namespace= --no-headers --query= -h --help' places='@streams' ;;
     ' log tail') options='-f --follow -F --retry -n= --from= --txid= --since= --subscriber= --no-commit --raw --entry-per=line|len|none|file --hex --namespace= --no-headers -h --help' places='@streams' ;;
@@ -86,6 +86,7 @@ _bkctl_node() { # PATH: sets verbs, options (NAME=VALUES where they take one) an
     ' log lag') options='--max= --namespace= --no-headers --query= -w --watch --refresh= -h --help' places='@streams...' ;;
     ' log subscribers') options='--set= --forget= --namespace= --dry-run --no-headers --query= -h --help' places='@streams' ;;
     ' log verify') options='--namespace= --no-headers --query= -h --help' places='@streams' ;;
+    ' log recover') options='--wait= --namespace= --dry-run --no-headers --query= -h --help' places='@streams' ;;
     ' log bind') options='--servers= --force --dry-run --no-headers --query= -h --help' places='-' ;;
     ' log create') options='--namespace= --dry-run --no-headers --query= -h --help' places='@streams...' ;;
     ' log list') options='--names --namespace= --no-headers --query= -w --watch --refresh= -h --help' places='-' ;;
