@@ -73,6 +73,8 @@ nav:
   - Python library:
       - library/ledgers.md
       - library/streams.md
+      - library/web-service.md
+      - library/testing.md
       - library/leader-election.md
       - library/admin.md
       - library/statistics.md

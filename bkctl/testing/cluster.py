@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Self
 
 from bkctl.client.arguments import integer, one_of, satisfying
+from bkctl.client.factory import open_store
 from bkctl.errors import BookieStartError, ClientClosedError, IllegalOperationError
 from bkctl.localcluster.cluster import BOOKIES_MAX, STOP_TIMEOUT_S, LocalBookie, LocalCluster
 from bkctl.runtime.ending import Ending, at_exit
@@ -91,13 +92,16 @@ class TemporaryCluster:
         return [bookie.bookie_id for bookie in self._cluster.bookies if self._is_running(bookie)]
 
     async def kill(self, *bookies: int | str) -> None:
-        """Crash bookies with SIGKILL, and wait until they have exited. They keep their data.
+        """Crash bookies with SIGKILL, and wait until they are no longer registered. They keep their data.
 
         Args:
             *bookies: Their numbers or ids. The default is all bookies.
         """
         async with self._changing:
             await self._kill(self._select(bookies))
+            # A new session removes the nodes of dead processes at once, but others do so only periodically.
+            store = await open_store(self.uri)
+            await store.close()
 
     async def stop(self, *bookies: int | str) -> None:
         """Stop bookies gracefully, and wait until they have exited. One that takes over 15 s is killed.
