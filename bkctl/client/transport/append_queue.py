@@ -2,14 +2,16 @@
 
 import asyncio
 from collections.abc import Callable, Iterable, Mapping
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
-from bkctl.client.statistics import Meter
 from bkctl.errors import BookKeeperError
 from bkctl.formats.entry import Digester
 from bkctl.native import loop
 from bkctl.quorum.fast_path import FastPath
 from bkctl.types import EntryId
+
+if TYPE_CHECKING:
+    from bkctl.client.statistics import Meter
 
 
 class WriterCallbacks(NamedTuple):
@@ -53,7 +55,7 @@ class AppendQueue:
         digester: Digester,
         joined: "list[AppendQueue]",
         steps: WriterCallbacks,
-        meter: Meter,
+        meter: "Meter",
     ) -> None:
         self.event_loop = event_loop
         self.path = path
