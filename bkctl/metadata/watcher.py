@@ -4,8 +4,8 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
+from dataclasses import dataclass
 from functools import partial
-from typing import NamedTuple
 
 from bkctl.errors import BookKeeperError, CorruptDataError, MetadataLostError, MetadataStoreError
 from bkctl.metadata.api import MetadataTree, Watcher, WatchEvent
@@ -69,7 +69,8 @@ async def _watch_loop(tree: MetadataTree, what: str, read: Read) -> None:
             await changed.wait()
 
 
-class _EventWatcher(NamedTuple):
+@dataclass(frozen=True, slots=True)
+class _EventWatcher:
     event: asyncio.Event
 
     def __call__(self, _event: WatchEvent) -> None:

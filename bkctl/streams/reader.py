@@ -3,14 +3,14 @@
 import asyncio
 import math
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator
-from contextlib import suppress
+from contextlib import AbstractContextManager, suppress
 from functools import partial
 from types import TracebackType
 from typing import Any, Self
 
 from bkctl.client.arguments import WAIT
 from bkctl.client.bookkeeper import BookKeeper
-from bkctl.client.read.tail import Tail, TailPosition
+from bkctl.client.read.tail import DirectTail, Tail, TailPosition
 from bkctl.errors import BkctlError
 from bkctl.formats.dlsn import Dlsn
 from bkctl.runtime.ending import Ending, when_dropped
@@ -77,7 +77,7 @@ class LogReader:
 
     def __aiter__(self) -> AsyncIterator[LogRecord]:
         """Iterate over the records one by one."""
-        return Tail(self._records)
+        return DirectTail(self._records)
 
     def batches(self) -> AsyncGenerator[list[LogRecord], None]:
         """Iterate over the records in batches, which is faster than one by one.
@@ -97,12 +97,15 @@ class LogReader:
         """
         return Tail(partial(self._batches, iter))
 
-    async def _records(self, progress: TailPosition) -> AsyncGenerator[LogRecord, None]:
+    async def _records(
+        self, direct: AbstractContextManager[None], progress: TailPosition
+    ) -> AsyncGenerator[LogRecord, None]:
         source = self._source
         source.begin()
-        while source.decode() or await source.fill(follows=self._follows):
-            for record in source.unread:
-                yield record
+        with direct:
+            while source.decode() or await source.fill(follows=self._follows):
+                for record in source.unread:
+                    yield record
         progress.ended = True
 
     async def _batches(

@@ -1,7 +1,10 @@
 """The iterator of `LedgerReader.tail` and of a stream's reader."""
 
-from collections.abc import AsyncGenerator, Callable, Coroutine
+import weakref
+from collections.abc import AsyncGenerator, Callable, Coroutine, Iterator
+from contextlib import AbstractContextManager, contextmanager, suppress
 from dataclasses import dataclass
+from operator import attrgetter
 from typing import Any, TypeVar
 
 T = TypeVar("T")
@@ -41,3 +44,30 @@ class Tail(AsyncGenerator[T, None]):
     async def aclose(self) -> None:
         self._position.ended = True
         await self._entries.aclose()
+
+
+class DirectTail(Tail[T]):
+    """A `Tail` for items so cheap that a Python call for each would take a fifth of the time.
+
+    Its generator receives a context manager, inside which `anext` goes to the generator directly.
+    """
+
+    _step: Any = Tail.__anext__
+    __anext__: Any = property(attrgetter("_step"))
+
+    def __init__(
+        self, follow: Callable[[AbstractContextManager[None], TailPosition], AsyncGenerator[T, None]]
+    ) -> None:
+        owner = weakref.proxy(self)  # a reference cycle would keep a dropped reader open
+        super().__init__(lambda position: follow(_stepping_directly(owner), position))
+
+
+@contextmanager
+def _stepping_directly(owner: DirectTail[Any]) -> Iterator[None]:
+    with suppress(ReferenceError):
+        owner._step = owner._entries.__anext__
+    try:
+        yield
+    finally:
+        with suppress(ReferenceError):
+            del owner._step

@@ -36,7 +36,7 @@ class UnconfirmedEntries:
             return range(0)
         schedule, segment = RoundRobinSchedule.of(metadata), metadata.last_segment
         lacs: dict[BookieIndex, EntryId] = {}
-        stored = [INVALID_ENTRY_ID]
+        stored: list[int] = [INVALID_ENTRY_ID]
 
         async def ask(index: int) -> None:
             ledger_id = self._reader.ledger_id

@@ -117,7 +117,7 @@ def test_an_iteration_after_a_break_or_a_poll_stops_at_the_current_end():
     play(program)
 
 
-@pytest.mark.parametrize("how", ["close", "cancelled close", "drop"])
+@pytest.mark.parametrize("how", ["close", "cancelled close", "drop", "break"])
 @pytest.mark.parametrize("after_ms", [0, 2, 6, 200])
 def test_an_ended_reader_leaves_no_task_or_watch(how, after_ms):
     async def program(logs):
@@ -126,7 +126,11 @@ def test_an_ended_reader_leaves_no_task_or_watch(how, after_ms):
             before = asyncio.all_tasks(), logs.store.tree.watch_count
             reader = await logs.reader("s", follows=True)
             await reader.poll(after_ms)
-            if how == "drop":
+            if how == "break":
+                await writer.write(b"two")
+                async for _ in reader:
+                    break
+            if how in ("drop", "break"):
                 del reader
             else:
                 polling = asyncio.create_task(reader.poll(math.inf))
