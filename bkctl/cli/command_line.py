@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 import click
 
 from bkctl.cli.app import root_command
-from bkctl.cli.exit_codes import ExitCode, exit_code_of, java_shell_code
+from bkctl.cli.exit_codes import ExitCode, error_name, exit_code_of, java_shell_code
 from bkctl.cli.next_steps import next_step
 from bkctl.cli.option_warnings import warn_ambiguous
 from bkctl.cli.options import READ_ONLY_VARIABLE, GlobalOptions
@@ -57,7 +57,7 @@ def _run(arguments: Sequence[str], options: GlobalOptions) -> int:
             message += f"; {lookup}"
         return _report(message, ExitCode.TIMED_OUT, "TimeoutError", options)
     except BkctlError as error:
-        return _report(f"{error}{next_step(error)}", exit_code_of(error), type(error).__name__, options)
+        return _report(f"{error}{next_step(error)}", exit_code_of(error), error_name(error), options)
     except OSError as error:
         return _report(_os_message(error), ExitCode.FAILED, type(error).__name__, options)
 

@@ -146,6 +146,14 @@ def exit_code_of(error: Exception) -> int:
     return ExitCode.FAILED
 
 
+def error_name(error: Exception) -> str:
+    """Return the name of an error in JSON output. Scripts know some only by that of their base class."""
+    for kind in (errors.InvalidArgumentError, errors.WriterFailedError):
+        if isinstance(error, kind):
+            return kind.__bases__[0].__name__
+    return type(error).__name__
+
+
 def java_shell_code(code: int, failure: int = 255) -> int:
     """Translate an exit code to that of BookieShell, which uses `failure` for every failure."""
     return failure if 0 < code < ExitCode.INTERRUPTED else code

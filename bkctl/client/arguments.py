@@ -19,13 +19,14 @@ from collections.abc import Callable, Collection, Iterable, Mapping
 from types import NoneType, UnionType
 from typing import Any, BinaryIO, ForwardRef, NewType, TypeVar, Union, get_args, get_origin
 
-from bkctl.errors import IncorrectParameterError, InvalidArgumentError
-from bkctl.types import DigestType, LedgerId
+from bkctl.errors import InvalidArgumentError
 
 T = TypeVar("T")
 
 _STRINGS = (str, bytes, bytearray)
 _INT_MAX = (1 << 63) - 1
+_EXACT_FLOAT_MAX = 1 << 53  # a larger float may be another number that was rounded
+_UNLIMITED = 1 << 40  # a TiB, or 35 years in milliseconds, which fit into 64 bits as nanoseconds
 _TRUE_WORDS = ("1", "on", "t", "true", "y", "yes")
 
 
@@ -81,13 +82,18 @@ def _plain_number(value: Any) -> float:
         raise _MismatchError(value) from None
     if math.isnan(plain):
         raise _MismatchError(value, "NaN")
-    return int(value) if plain.is_integer() and abs(plain) <= _INT_MAX else plain
+    return int(value) if plain.is_integer() and abs(plain) < _EXACT_FLOAT_MAX else plain
 
 
 def integer(lowest: int, highest: int = _INT_MAX) -> Rule:
     """Return a rule for the whole numbers of a range."""
     expected = f"an int between {lowest} and {'2^63-1' if highest == _INT_MAX else highest}"
     return number(expected, lambda value: type(value) is int and lowest <= value <= highest)
+
+
+def whole_limit(value: float) -> int:
+    """Round a limit up to an int. Infinity becomes a limit that is never reached."""
+    return value if isinstance(value, int) else math.ceil(min(value, _UNLIMITED))
 
 
 def satisfying(expected: str, accepts: Callable[[Any], object]) -> Rule:
@@ -127,7 +133,7 @@ def list_of(item: Rule) -> Rule:
 
     def convert(value: Any) -> object:
         if isinstance(value, str) and item is TEXT:
-            return value
+            return [value]
         return [_part(item, each, value) for each in ITERABLE.convert(value)]
 
     return Rule(f"a list (each item {item.expected})", convert)
@@ -163,7 +169,7 @@ def _part(rule: Rule, part: object, whole: object) -> Any:
         raise _MismatchError(whole, f"{type(whole).__name__} with {mismatch}") from None
 
 
-def _member_of(kind: type[enum.Enum]) -> Rule:
+def member_of(kind: type[enum.Enum]) -> Rule:
     """Return a rule for the members of an enumeration, their values, and their names in any case."""
 
     def convert(value: Any) -> enum.Enum:
@@ -197,11 +203,13 @@ def _flag(value: object) -> bool:
     return bool(_plain_number(value) if isinstance(value, float) else value)
 
 
-def _with_method(expected: str, *methods: str) -> Rule:
+def with_method(expected: str, *methods: str) -> Rule:
     """Return a rule for objects that have one of the methods, except for non-empty strings."""
     return satisfying(
         expected,
-        lambda value: not value if isinstance(value, _STRINGS) else any(hasattr(value, m) for m in methods),
+        lambda value: (
+            not value if isinstance(value, _STRINGS) else any(map(functools.partial(hasattr, value), methods))
+        ),
     )
 
 
@@ -216,7 +224,7 @@ TEXT = Rule("a str", _text)
 BYTES = Rule("bytes", _bytes)
 FLAG = Rule("True or False", _flag)
 FUNCTION = satisfying("a function", callable)
-ITERABLE = _with_method("a list", "__iter__", "__getitem__")
+ITERABLE = with_method("a list", "__iter__", "__getitem__")
 
 _BY_TYPE: dict[object, Rule] = {
     bool: FLAG,
@@ -226,7 +234,7 @@ _BY_TYPE: dict[object, Rule] = {
     bytes: BYTES,
     Callable: FUNCTION,
     os.PathLike: Rule("a path", _text),
-    BinaryIO: _with_method("a binary file", "read", "write"),
+    BinaryIO: with_method("a binary file", "read", "write"),
     Any: satisfying("anything", lambda _: True),
 }
 
@@ -257,13 +265,13 @@ def _rule_of(annotation: Any, names: dict[str, Any]) -> Rule:
     rules = [_rule_of(part, names) for part in parts if part not in (NoneType, ...)]
     if kind in (Union, UnionType):
         return optional(one_of(*rules)) if NoneType in parts else one_of(*rules)
-    return _class_rule(kind, rules) if ... not in parts else list_of(*rules)
+    return _class_rule(kind, rules) if ... not in parts else list_of(*rules).then(tuple)
 
 
 def _class_rule(kind: type, parts: list[Rule]) -> Rule:
     name = kind.__name__
     if issubclass(kind, enum.Enum):
-        return _member_of(kind)
+        return member_of(kind)
     if parts and issubclass(kind, Iterable):
         if kind is tuple:
             return tuple_of(*parts)
@@ -279,15 +287,12 @@ def _parameters(function: Callable[..., Any]) -> Mapping[str, inspect.Parameter]
     return inspect.signature(function).parameters
 
 
-@functools.cache
-def _derived_rule(function: Callable[..., Any], name: str) -> Rule:
-    """Return the rule of a parameter. None may stand for a default that is empty or 0."""
-    parameter = _parameters(function)[name]
-    if parameter.annotation is parameter.empty:
+def _declared_rule(annotation: object, default: object, function: Callable[..., Any]) -> Rule:
+    """Return the rule of a parameter or a field. None may stand for a default that is text, empty or 0."""
+    if annotation is inspect.Parameter.empty:
         return _BY_TYPE[Any]
-    rule = _rule_of(parameter.annotation, inspect.unwrap(function).__globals__)
-    is_unset = isinstance(parameter.default, str | int | tuple) and not parameter.default
-    return optional(rule, parameter.default) if is_unset else rule
+    rule = _rule_of(annotation, inspect.unwrap(function).__globals__)
+    return optional(rule, default) if isinstance(default, str) or default in (0, ()) else rule
 
 
 def checked(**rules: Rule) -> Callable[[T], T]:
@@ -312,8 +317,13 @@ def checked(**rules: Rule) -> Callable[[T], T]:
 
 
 def _checking(function: Callable[..., Any], rules: Mapping[str, Rule]) -> Callable[..., Any]:
+    known = dict(rules)
+
     def check(name: str, value: object) -> object:
-        return (rules.get(name) or _derived_rule(function, name))(name, value)
+        if name not in known:
+            parameter = _parameters(function)[name]
+            known[name] = _declared_rule(parameter.annotation, parameter.default, function)
+        return known[name](name, value)
 
     def call(*args: Any, **kwargs: Any) -> Any:
         parameters, values = _parameters(function), list(args)
@@ -340,38 +350,18 @@ def check_fields(instance: Any, /, **rules: Rule) -> None:
         if field.init and (value := getattr(instance, name)) is not field.default:
             owner: Any = next(c for c in type(instance).__mro__ if name in inspect.get_annotations(c))
             if owner.__module__.startswith("bkctl."):  # an application's subclass checks its own fields
-                rule = rules.get(name) or _derived_rule(owner.__init__, name)
+                rule = rules.get(name) or _declared_rule(field.type, field.default, owner.__init__)
                 object.__setattr__(instance, name, rule(name, value))
 
 
 # -- payloads ----------------------------------------------------------------------------------------
 
 
-def checked_ledger_id(ledger_id: int) -> LedgerId:
-    """Return `ledger_id` as a LedgerId. Raises IncorrectParameterError if it is not an integer."""
-    try:
-        return LedgerId(operator.index(ledger_id))
-    except TypeError:
-        raise IncorrectParameterError(f"a ledger id must be an int, not {type(ledger_id).__name__}") from None
-
-
-def check_bytes(name: str, value: object) -> None:
-    """Raise IncorrectParameterError if `value` is not bytes. The message never shows the value."""
-    if not isinstance(value, bytes | bytearray | memoryview):
-        advice = "; call .encode() on it" if isinstance(value, str) else ""
-        raise IncorrectParameterError(f"{name} must be bytes, not {type(value).__name__}{advice}")
-
-
-def check_collection(name: str, value: object, expected: str = "a list") -> None:
-    """Raise IncorrectParameterError for a string, whose characters or bytes would count as the items."""
-    if isinstance(value, _STRINGS) and value:
-        raise IncorrectParameterError(f"{name} must be {expected}, not {type(value).__name__}")
-
-
 def payload_list(payloads: Iterable[bytes | bytearray | memoryview]) -> list[bytes]:
     """Return the payloads as a list. Raises TypeError for a single payload, as `payload_bytes` would."""
     if isinstance(payloads, _STRINGS) and payloads:
         raise TypeError(f"payloads must be a list, not {type(payloads).__name__}; use append() for one")
+    ITERABLE("payloads", payloads)
     # Each is copied before the next one is requested, because a generator may reuse its buffer.
     return [each if type(each) is bytes else payload_bytes(each) for each in payloads]
 
@@ -385,18 +375,3 @@ def payload_bytes(payload: bytes | bytearray | memoryview) -> bytes:
     except TypeError:
         advice = "; call .encode() on it" if isinstance(payload, str) else ""
         raise TypeError(f"a payload must be bytes, not {type(payload).__name__}{advice}") from None
-
-
-def check_ledger_options(
-    digest_type: object, password: object, custom_metadata: Mapping[str, bytes] | None
-) -> None:
-    """Raise IncorrectParameterError if an option of a new ledger has the wrong type."""
-    if digest_type not in tuple(DigestType):
-        names = ", ".join(f"DigestType.{each.name}" for each in DigestType)
-        raise IncorrectParameterError(f"digest_type must be one of {names}, not {digest_type!r}")
-    check_bytes("password", password)
-    check_collection("custom_metadata", custom_metadata, "a dict")
-    for key, value in (custom_metadata or {}).items():
-        if not isinstance(key, str):
-            raise IncorrectParameterError(f"keys of custom_metadata must be str, not {type(key).__name__}")
-        check_bytes(f"custom_metadata[{key!r}]", value)

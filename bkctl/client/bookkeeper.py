@@ -20,7 +20,13 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Self, TypedDict, TypeVar, Unpack
 from weakref import WeakSet
 
-from bkctl.client.arguments import check_bytes, check_ledger_options, checked_ledger_id
+from bkctl.client.arguments import (
+    BYTES,
+    INT,
+    POSITIVE_INT,
+    checked,
+    optional,
+)
 from bkctl.client.ensemble.bookie_watcher import BookieWatcher
 from bkctl.client.factory import client_settings, open_store, select_cluster
 from bkctl.client.options import ClientOptions
@@ -76,6 +82,12 @@ _CREATOR_TOKENS = (1 << 63) - 2
 
 T = TypeVar("T")
 W = TypeVar("W", bound=LedgerWriter)
+
+_checked_creation = checked(
+    ensemble_size=POSITIVE_INT, write_quorum_size=POSITIVE_INT, ack_quorum_size=POSITIVE_INT
+)
+# A negative id is reported as a missing ledger, and None selects the stored password.
+_checked_access = checked(ledger_id=INT, password=optional(BYTES))
 
 
 class _Shared(TypedDict):
@@ -145,6 +157,7 @@ class BookKeeper:
         self._withdrawals: list[Callable[[], object]] = []
 
     @classmethod
+    @checked()
     async def connect(
         cls, metadata_uri: str = "", *, context: str = "", **settings: Unpack[ClientOptions]
     ) -> Self:
@@ -179,6 +192,7 @@ class BookKeeper:
         return client
 
     @classmethod
+    @checked()
     def over(cls, metadata: MetadataStore, settings: ClientSettings) -> Self:
         """Create a client on a metadata store that is already open.
 
@@ -211,6 +225,7 @@ class BookKeeper:
 
     # -- creating --------------------------------------------------------------------------------
 
+    @_checked_creation
     async def create_ledger(
         self,
         *,
@@ -262,6 +277,7 @@ class BookKeeper:
             deferred_sync=deferred_sync,
         )
 
+    @_checked_creation
     async def create_ledger_adv(
         self,
         *,
@@ -304,10 +320,7 @@ class BookKeeper:
     ) -> W:
         self.require_usable()
         self._require_writable()
-        check_ledger_options(digest_type, password, custom_metadata)
-        wanted_id = None if ledger_id is None else checked_ledger_id(ledger_id)
-        if wanted_id is not None and wanted_id < 0:
-            raise IncorrectParameterError(f"ledger id {ledger_id}: must be 0 or more")
+        wanted_id = None if ledger_id is None else LedgerId(ledger_id)
         versioning: AbstractContextManager[None] = nullcontext()
         if wanted_id is None:
             ensemble = await self._choose_ensemble(schedule, custom_metadata or {})
@@ -389,6 +402,7 @@ class BookKeeper:
 
     # -- opening ---------------------------------------------------------------------------------
 
+    @_checked_access
     async def open_ledger(self, ledger_id: int, password: bytes = b"") -> LedgerReader:
         """Open a ledger for reading, and recover it first if it is not closed.
 
@@ -409,7 +423,7 @@ class BookKeeper:
             LedgerRecoveryError: The recovery failed. Retrying is safe.
             RequestTimeoutError: The recovery timed out. Retrying is safe.
         """
-        ledger_id = checked_ledger_id(ledger_id)
+        ledger_id = LedgerId(ledger_id)
         metadata, digester = await self._read_metadata(ledger_id, password)
         reject_unfinished_import(ledger_id, metadata.value)
         if not metadata.value.closed:
@@ -429,6 +443,7 @@ class BookKeeper:
                 raise LedgerRecoveryError(f"ledger {ledger_id} could not be recovered: {error}") from error
         return self._reader(ledger_id, metadata, digester)
 
+    @_checked_access
     async def open_ledger_no_recovery(
         self, ledger_id: int, password: bytes = b"", *, follows: bool = False
     ) -> LedgerReader:
@@ -453,7 +468,7 @@ class BookKeeper:
                 ledger is closed, but its import has not finished.
             RequestTimeoutError: Too few bookies responded in time, and `follows` is not set.
         """
-        ledger_id = checked_ledger_id(ledger_id)
+        ledger_id = LedgerId(ledger_id)
         metadata, digester = await self._read_metadata(ledger_id, password)
         if metadata.value.closed:  # an unclosed ledger does not claim to be complete
             reject_unfinished_import(ledger_id, metadata.value)
@@ -479,8 +494,6 @@ class BookKeeper:
         self, ledger_id: LedgerId, password: bytes | None
     ) -> tuple[Versioned[LedgerMetadata], Digester]:
         """Read a ledger's metadata and check `password`. If it is None, use the stored password."""
-        if password is not None:
-            check_bytes("password", password)
         self.require_usable()
         metadata = await self._retry_store(partial(self.metadata.ledgers.read, ledger_id))
         stored = metadata.value.password
@@ -493,6 +506,7 @@ class BookKeeper:
 
     # -- administration --------------------------------------------------------------------------
 
+    @_checked_access
     async def recover_ledger(
         self,
         ledger_id: int,
@@ -517,10 +531,11 @@ class BookKeeper:
             UnauthorizedAccessError: The password is wrong, or the client lacks a permission.
             BkctlError: The recovery failed. The ledger may be left IN_RECOVERY, and retrying is safe.
         """
-        ledger_id = checked_ledger_id(ledger_id)
+        ledger_id = LedgerId(ledger_id)
         metadata, digester = await self._read_metadata(ledger_id, password)
         return await self._recover(ledger_id, metadata, digester, on_progress=on_progress)
 
+    @_checked_access
     async def fence_ledger(
         self,
         ledger_id: int,
@@ -546,7 +561,7 @@ class BookKeeper:
             UnauthorizedAccessError: The password is wrong, or the client lacks a permission.
             BkctlError: Too few bookies could be fenced. Retrying is safe.
         """
-        ledger_id = checked_ledger_id(ledger_id)
+        ledger_id = LedgerId(ledger_id)
         metadata, digester = await self._read_metadata(ledger_id, password)
         return await self._recover(ledger_id, metadata, digester, on_progress=on_progress, fence_only=True)
 
@@ -586,6 +601,7 @@ class BookKeeper:
             if self._recoveries.get(ledger_id) is task:
                 del self._recoveries[ledger_id]
 
+    @_checked_access
     async def delete_ledger(self, ledger_id: int) -> None:
         """Delete a ledger.
 
@@ -597,7 +613,7 @@ class BookKeeper:
         Raises:
             NoSuchLedgerOnMetadataServerError: The ledger does not exist.
         """
-        ledger_id = checked_ledger_id(ledger_id)
+        ledger_id = LedgerId(ledger_id)
         self.require_usable()
         self._require_writable()
         await self._retry_store(partial(self.metadata.ledgers.read, ledger_id))

@@ -15,6 +15,7 @@ from types import TracebackType
 from typing import Any, NamedTuple, Self, cast
 from weakref import WeakMethod
 
+from bkctl.client.arguments import INT, NON_NEGATIVE_INT, WAIT, whole_limit
 from bkctl.client.ensemble.bookie_watcher import BookieWatcher
 from bkctl.client.read.dispatcher import ReadDispatcher
 from bkctl.client.read.long_poll import LongPoll
@@ -228,13 +229,15 @@ class LedgerReader:
             BookKeeperError: No replica of an entry could be read. The subclass gives the reason, such as
                 `NoSuchEntryError`, `DigestMatchError` or `BookieHandleNotAvailableError`.
         """
+        if type(first) is not int or type(last) is not int:
+            first, last = _checked_range(first, last)
         if first == last and 0 <= first <= self._lac and self._dispatcher is not None:
             return [await self._dispatcher.read(first)]  # type: ignore[arg-type]
         self._require_confirmed(first, last)
         return await self.read_unconfirmed(first, last)
 
     def _require_confirmed(self, first: int, last: int) -> None:
-        _check_range(first, last)
+        _checked_range(first, last)
         if last > self._lac:
             text = f"ledger {self.ledger_id}: entry {last} is not confirmed; the LAC is {self._lac}"
             if (why := LossRecord.of(self.metadata).explain_end(self._lac)) is not None:
@@ -254,8 +257,7 @@ class LedgerReader:
         Returns:
             All entries of the range, in order.
         """
-        _check_range(first, last)
-        first, last = EntryId(first), EntryId(last)
+        first, last = _checked_range(first, last)
         if first == last and not self._stopped:
             if self._dispatcher is None:
                 self._dispatcher = ReadDispatcher(
@@ -332,7 +334,7 @@ class LedgerReader:
                 yield self._digester.payloads(batch)
 
     def _confirmed_batches(self, first: int, last: int | None) -> AsyncGenerator[Sequence[bytes], None]:
-        last = self._lac if last is None else last
+        first, last = INT("first", first), self._lac if last is None else INT("last", last)
         if first <= last:
             self._require_confirmed(first, last)
         return self._batches_of(first, last)
@@ -601,8 +603,9 @@ class LedgerReader:
         """
         if self._stopped:
             raise self._closed_error()
-        if entry_id < 0:
-            raise IncorrectParameterError(f"entry {entry_id}: entry ids must not be negative")
+        if type(entry_id) is not int or type(timeout_ms) is not int or entry_id < 0 or timeout_ms < 0:
+            entry_id = NON_NEGATIVE_INT("entry_id", entry_id)
+            timeout_ms = whole_limit(WAIT("timeout_ms", timeout_ms))
         if entry_id <= self._lac:
             return PollResult(self._lac, (await self.read(entry_id, entry_id))[0])
         if self.closed or self.deleted:
@@ -667,6 +670,7 @@ class LedgerReader:
         position.ended = True
 
     async def _tail_batches(self, next_id: int) -> AsyncGenerator[list[Entry], None]:
+        next_id = NON_NEGATIVE_INT("first", next_id)
         await self.follow()
         previous: Extent | None = None
         singly_until = next_id  # after a failed batch, single reads return the entries before the cause
@@ -676,7 +680,7 @@ class LedgerReader:
             in_batches = singly_until <= next_id < self._lac
             try:
                 if in_batches:
-                    _check_range(next_id, self._lac)
+                    _checked_range(next_id, self._lac)
                     async with aclosing(self._batches_of(next_id, self._lac, previous)) as batches:
                         async for batch in batches:
                             if self._stopped:
@@ -722,9 +726,12 @@ class LedgerReader:
         await self.close()
 
 
-def _check_range(first: int, last: int) -> None:
+def _checked_range(first: int, last: int) -> tuple[EntryId, EntryId]:
+    if type(first) is not int or type(last) is not int:
+        first, last = INT("first", first), INT("last", last)
     if not 0 <= first <= last:
         raise IncorrectParameterError(f"entries {first}..{last}: need 0 <= first <= last")
+    return EntryId(first), EntryId(last)
 
 
 def _read_failure(ledger_id: LedgerId, error: BookKeeperError | None) -> BookKeeperError:

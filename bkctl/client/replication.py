@@ -8,10 +8,11 @@ from collections.abc import Awaitable, Callable, Collection
 from dataclasses import dataclass
 from typing import Protocol
 
-from bkctl.errors import BadInputError
+from bkctl.errors import InvalidArgumentError
 from bkctl.runtime.text import count_of
 
 ENSEMBLE_SIZE = 3  # the default, if the cluster has enough bookies
+ARGUMENT_NAMES = "ensemble_size, write_quorum_size or ack_quorum_size"
 
 
 class BookieLists(Protocol):
@@ -51,12 +52,13 @@ class RequestedReplication:
     write_quorum: int | None = None
     ack_quorum: int | None = None
     original: Replication | None = None
+    names: str = "-E, -Q or -A"  # of the sizes, for that error
 
     def __post_init__(self) -> None:
         sizes = self.on(self._default_ensemble)
         if not sizes.ensemble_size >= sizes.write_quorum_size >= sizes.ack_quorum_size:
             given = f"{sizes.ensemble_size}, {sizes.write_quorum_size}, {sizes.ack_quorum_size}"
-            raise BadInputError(f"need E >= Qw >= Qa, not {given}; change -E, -Q or -A")
+            raise InvalidArgumentError(f"need E >= Qw >= Qa, not {given}; change {self.names}")
 
     @property
     def _default_ensemble(self) -> int:

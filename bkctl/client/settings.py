@@ -1,23 +1,33 @@
 """The settings of a client, other than the metadata service URI."""
 
-from collections.abc import Iterable
+import math
 from dataclasses import dataclass, field, fields
 
+from bkctl.client.arguments import (
+    NON_NEGATIVE,
+    NON_NEGATIVE_INT,
+    POSITIVE,
+    POSITIVE_INT,
+    TEXT,
+    check_fields,
+    list_of,
+    number,
+    one_of,
+    optional,
+    whole_limit,
+)
 from bkctl.config.security import AccessSettings
-from bkctl.errors import BadInputError
 from bkctl.formats.frame import FRAME_BYTES_MAX
 from bkctl.placement.settings import RACK_AWARE, policy_of
 from bkctl.quorum.recovery import WINDOW_ENTRIES
 
 _MIB = 1024 * 1024
-_MAY_BE_ZERO = (
+_FINITE = ("recovery_window_entries", "session_timeout_ms")
+_DISABLED_BY_ZERO = (
     "add_quorum_timeout_ms",
     "close_linger_ms",
     "copies_linger_ms",
-    "ensemble_changes_max",
     "explicit_lac_interval_ms",
-    "min_racks",
-    "min_regions",
     "open_timeout_ms",
     "quarantine_ms",
     "slow_bookie_ms",
@@ -173,15 +183,7 @@ class ClientSettings(AccessSettings):
     """The instance id of the intended cluster. Connecting to another one raises `WrongClusterError`."""
 
     def __post_init__(self) -> None:
-        for setting in fields(self):
-            value = getattr(self, setting.name)
-            if isinstance(setting.default, tuple) and value is not None:
-                object.__setattr__(self, setting.name, _names(setting.name, value))
-            if not isinstance(value, int) or isinstance(value, bool):
-                continue
-            lowest = 0 if setting.name in _MAY_BE_ZERO else 1
-            if value < lowest:
-                raise BadInputError(f"client setting {setting.name}: {value} is less than {lowest}")
+        check_fields(self, **_RULES)
         policy_of(self)
 
     @property
@@ -197,12 +199,22 @@ class UnplaceableSettings(ClientSettings):
     reason: str = ""
 
 
-def _names(setting: str, value: object) -> tuple[str, ...]:
-    """Return the items of a list setting. A string is split at commas, as in a configuration file."""
-    if isinstance(value, str):
-        return tuple(filter(None, map(str.strip, value.split(","))))
-    if isinstance(value, Iterable):
-        names = tuple(value)
-        if all(isinstance(name, str) for name in names):
-            return names
-    raise BadInputError(f"client setting {setting}: give a str or a list of str, not {value!r:.60}")
+def _split(text: str) -> list[str]:
+    """Split a list setting at commas, as in a configuration file."""
+    return list(filter(None, map(str.strip, text.split(","))))
+
+
+_LIMIT = POSITIVE.then(whole_limit)
+_LIMIT_OR_ZERO = NON_NEGATIVE.then(whole_limit)
+_NAMES = optional(one_of(TEXT.then(_split), list_of(TEXT)).then(tuple), ())
+_RULES = {
+    **{each.name: _LIMIT for each in fields(ClientSettings) if each.type is int},
+    **{each.name: _NAMES for each in fields(ClientSettings) if isinstance(each.default, tuple)},
+    **dict.fromkeys(_DISABLED_BY_ZERO, optional(_LIMIT_OR_ZERO, 0)),
+    **dict.fromkeys(("min_racks", "min_regions"), NON_NEGATIVE_INT),
+    **dict.fromkeys(("min_zones", "desired_zones"), POSITIVE_INT),
+    **dict.fromkeys(
+        _FINITE, number("a finite positive number", lambda n: 0 < n < math.inf).then(whole_limit)
+    ),
+    "ensemble_changes_max": optional(_LIMIT_OR_ZERO),
+}

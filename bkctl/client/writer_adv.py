@@ -8,7 +8,7 @@ from bisect import insort
 from collections.abc import Sequence
 from operator import itemgetter
 
-from bkctl.client.arguments import payload_bytes
+from bkctl.client.arguments import NON_NEGATIVE_INT, payload_bytes
 from bkctl.client.writer import LedgerWriter, Outcome
 from bkctl.errors import IllegalOperationError
 from bkctl.quorum.add_pipeline import Payload
@@ -43,6 +43,8 @@ class LedgerWriterAdv(LedgerWriter):
         payload = payload_bytes(payload)
         if len(payload) > self._payload_bytes_max:
             raise self._too_large(len(payload))
+        if entry_id is not None and (type(entry_id) is not int or entry_id >> 63):
+            entry_id = NON_NEGATIVE_INT("entry_id", entry_id)
         entry_id = None if entry_id is None else EntryId(entry_id)
         self._monitor.begin()
         self._perform(self._add, (payload,), entry_id)

@@ -20,7 +20,7 @@ from functools import partial
 from itertools import chain
 from typing import NamedTuple
 
-from bkctl.errors import BadInputError, CorruptDataError
+from bkctl.errors import CorruptDataError
 from bkctl.native import loop
 
 RECORD_BYTES_MAX = 1024 * 1024 - 8 * 1024
@@ -54,17 +54,6 @@ class Codec(enum.IntEnum):
 
     NONE = 0
     LZ4 = 1
-
-
-def codec_named(name: str) -> Codec:
-    """Return the codec with this name. Raises BadInputError if it is unknown.
-
-    DistributedLog's Java writer accepts any name, and stores empty entries if it does not know it.
-    """
-    try:
-        return Codec[name.strip().upper()]
-    except KeyError:
-        raise BadInputError(f"compression {name!r} is not known; choose none or lz4") from None
 
 
 class StoredRecord(NamedTuple):

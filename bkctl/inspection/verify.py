@@ -15,6 +15,17 @@ from contextlib import aclosing
 from dataclasses import dataclass, field
 from itertools import chain
 
+from bkctl.client.arguments import (
+    INT,
+    NON_NEGATIVE,
+    NUMBER,
+    TEXT,
+    check_fields,
+    list_of,
+    one_of,
+    optional,
+    whole_limit,
+)
 from bkctl.client.bookkeeper import BookKeeper
 from bkctl.client.read.read_ahead import ReadAhead
 from bkctl.client.reader import reject_unfinished_import
@@ -79,6 +90,11 @@ class EntrySample:
     count: int | None = None
     ratio: float | None = None
     seed: int = 0
+
+    def __post_init__(self) -> None:
+        ratio = NON_NEGATIVE.then(lambda ratio: min(ratio, 1))
+        count = NON_NEGATIVE.then(whole_limit)
+        check_fields(self, count=optional(count), ratio=optional(ratio), seed=optional(one_of(NUMBER, TEXT)))
 
     def size(self, total: int) -> int:
         """Return how many of `total` entries the sample contains."""
@@ -155,6 +171,9 @@ class VerificationScope:
     sample: EntrySample | None = None
     bookies: Collection[BookieId] = ()
     password: bytes | None = None
+
+    def __post_init__(self) -> None:
+        check_fields(self, last=optional(INT), bookies=optional(list_of(TEXT).then(tuple), ()))
 
 
 async def verify_ledger(

@@ -8,6 +8,7 @@ cluster, or that create or delete one, are static methods.
 from types import TracebackType
 from typing import TYPE_CHECKING, Self, Unpack
 
+from bkctl.client.arguments import checked
 from bkctl.operations.api.backups import BackupOperations
 from bkctl.operations.api.bookies import BookieOperations
 from bkctl.operations.api.checks import CheckOperations
@@ -26,6 +27,7 @@ if TYPE_CHECKING:
     from bkctl.metadata.store import MetadataStore
 
 
+@checked()
 class BookKeeperAdmin(
     StatusOperations,
     ReplicaOperations,

@@ -30,7 +30,7 @@ class RoundRobinSchedule:
     def __post_init__(self) -> None:
         if not self.ensemble_size >= self.write_quorum_size >= self.ack_quorum_size >= 1:
             raise IncorrectParameterError(
-                f"need ensemble size >= write quorum >= ack quorum >= 1, got {self.ensemble_size}, "
+                f"need ensemble_size >= write_quorum_size >= ack_quorum_size >= 1, got {self.ensemble_size}, "
                 f"{self.write_quorum_size}, {self.ack_quorum_size}"
             )
 

@@ -19,7 +19,7 @@ from types import TracebackType
 from typing import Self, Unpack
 from weakref import WeakSet
 
-from bkctl.client.arguments import check_bytes
+from bkctl.client.arguments import WAIT, checked
 from bkctl.client.bookkeeper import BookKeeper, client_over
 from bkctl.client.factory import guard_identity, new_tree, open_store, select_cluster, unchecked_tree
 from bkctl.client.options import ClientOptions
@@ -45,6 +45,7 @@ from bkctl.runtime.ending import Ending, at_exit
 from bkctl.runtime.tasks import supervised
 from bkctl.streams.binding import bind_namespace, bound_uri, find_binding, is_in_same_store, require_bound_to
 from bkctl.streams.lock import WriterLock
+from bkctl.streams.options import requested_replication
 from bkctl.streams.positions import Positions
 from bkctl.streams.reader import LogReader
 from bkctl.streams.reader_state import Gap, ReaderState
@@ -52,9 +53,10 @@ from bkctl.streams.record_source import RETRY_S, TRANSIENT
 from bkctl.streams.recovery import LedgerShape, StreamLedgers
 from bkctl.streams.retention import Upkeep
 from bkctl.streams.sender import RecordSender
-from bkctl.streams.start import NEWEST, OLDEST, AtTime, AtTxid, End, Last, Start
+from bkctl.streams.start import NEWEST, OLDEST, POSITION, START, AtTime, AtTxid, End, Last, Start
 from bkctl.streams.statistics import NamespaceCounters, NamespaceStatistics
 from bkctl.streams.store import StreamStore, no_stream_error
+from bkctl.streams.takeover import check_takeover
 from bkctl.streams.writer import LogWriter, WriterOptions
 from bkctl.streams.writer_lifetime import WriterLifetime
 
@@ -65,6 +67,7 @@ _REOPEN_DELAY_MS = 1_000
 log = logging.getLogger(__name__)
 
 
+@checked(start=START, position=POSITION, end=POSITION, wait_ms=WAIT)
 class LogNamespace:
     """A namespace of streams, which are stored below one path of a metadata store.
 
@@ -151,7 +154,6 @@ class LogNamespace:
             path, bind = named.path, False  # the URI does not identify a cluster
         else:
             cluster, path = service_uri.parse(uri), log_binding.check_path(path)
-        check_bytes("the password of `shape`", shape.password)
         tree = unchecked_tree(cluster, parsed) if follows_binding else new_tree(cluster, parsed, check=check)
         if (guard := guard_of(tree)) is not None:
             guard.obstacle = "it uses streams, which Oxia cannot hold"
@@ -299,7 +301,8 @@ class LogNamespace:
 
         Args:
             name: The name of the stream.
-            take_over: Take the lock from the current writer instead of waiting for it.
+            take_over: Take the lock from the current writer instead of waiting for it. If this writer
+                could not write now, the call fails, and the current one continues.
             wait_ms: How long to wait for the lock, in milliseconds. A standby passes `math.inf`.
             create: Create the stream if it does not exist.
             accept_lost: Continue even if the ledger of an open segment was deleted. Its records are lost.
@@ -313,13 +316,18 @@ class LogNamespace:
             ConflictError: Another writer still holds the lock after `wait_ms`, or takes over concurrently.
             NotFoundError: The stream does not exist, and `create` is false.
             CorruptDataError: The ledger of an open segment was deleted, and `accept_lost` is false.
+            NotEnoughBookiesError: With `take_over`, too few bookies are available for a new ledger.
             BookKeeperError: The ledger of an open segment could not be recovered.
         """
         self.store.require_writable()
+        shape = shape or self._shape
+        sizes = requested_replication(shape)
+        if take_over:
+            await check_takeover(self.store, self.client, name, sizes, shape.password)
         if create:
             await self.create(name)
         await self._await_ending_writers(name)
-        ledgers = StreamLedgers(self.store, self.client, name, shape or self._shape)
+        ledgers = StreamLedgers(self.store, self.client, name, shape)
         lock = WriterLock(self.store, name, client_id(), self._limit_s)
         try:
             async with supervised(self._raise_when_closing):
@@ -428,7 +436,6 @@ class LogNamespace:
                 return await positions.back(start.records)
             case End():
                 return await positions.newest() if start is NEWEST else FIRST
-        raise BadInputError(f"cannot start at {start!r}; pass OLDEST, NEWEST, Dlsn, AtTxid, AtTime or Last")
 
     async def commit(self, name: str, subscriber_id: str, position: Dlsn) -> None:
         """Store the progress of a subscriber, so that its next reader resumes from there.

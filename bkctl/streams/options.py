@@ -1,9 +1,23 @@
-"""The options of a stream's writer and of its ledgers."""
+"""The options of a stream's writer, of its ledgers and of its records."""
 
 from dataclasses import dataclass, field
 
-from bkctl.client.arguments import NUMBER, POSITIVE, WAIT, check_fields, optional
-from bkctl.formats.log_record import Codec
+from bkctl.client.arguments import (
+    INT,
+    NUMBER,
+    POSITIVE,
+    POSITIVE_INT,
+    WAIT,
+    Rule,
+    check_fields,
+    member_of,
+    optional,
+)
+from bkctl.client.replication import ARGUMENT_NAMES, RequestedReplication
+from bkctl.errors import InvalidArgumentError
+from bkctl.formats.log_record import TXID_MAX, Codec
+
+CODEC = Rule("none or lz4", member_of(Codec).convert)
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,6 +51,7 @@ class WriterOptions:
     def __post_init__(self) -> None:
         check_fields(
             self,
+            codec=optional(CODEC, Codec.NONE),
             segment_bytes=POSITIVE,
             segment_minutes=POSITIVE,
             visible_after_ms=WAIT,
@@ -70,3 +85,24 @@ class LedgerShape:
     write_quorum_size: int | None = 3
     ack_quorum_size: int | None = 2
     password: bytes = field(default=b"", repr=False)
+
+    def __post_init__(self) -> None:
+        size = optional(POSITIVE_INT)
+        check_fields(self, ensemble_size=size, write_quorum_size=size, ack_quorum_size=size)
+
+
+def requested_replication(shape: LedgerShape) -> RequestedReplication:
+    """Return the sizes of a shape. Raises InvalidArgumentError if they contradict each other."""
+    sizes = shape.ensemble_size, shape.write_quorum_size, shape.ack_quorum_size
+    return RequestedReplication(*sizes, names=f"the shape's {ARGUMENT_NAMES}")
+
+
+def checked_txid(name: str, txid: int, last: int) -> int:
+    """Return the transaction id in the argument `name`, if it may follow `last` in a stream."""
+    if type(txid) is not int:
+        txid = INT(name, txid)
+    if txid >= TXID_MAX:
+        raise InvalidArgumentError(f"{name} {txid} is too large: the maximum is {TXID_MAX - 1}")
+    if txid < last:
+        raise InvalidArgumentError(f"{name} {txid} is lower than the stream's last one, {last}")
+    return txid

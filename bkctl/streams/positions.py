@@ -8,6 +8,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 
+from bkctl.client.arguments import NON_NEGATIVE, NUMBER, checked
 from bkctl.client.bookkeeper import BookKeeper
 from bkctl.client.reader import LedgerReader
 from bkctl.errors import EntryGivenUpError
@@ -24,6 +25,7 @@ from bkctl.streams.segments import (
     user_records_of,
     with_txid,
 )
+from bkctl.streams.start import POSITION
 from bkctl.streams.store import StreamStore
 from bkctl.streams.stream_end import CONFIRMATION_MS, StreamEnd, UnconfirmedEnd
 from bkctl.types import EntryId
@@ -46,6 +48,7 @@ class LastRecord:
     sequence_id: int | None
 
 
+@checked(position=POSITION, txid=NUMBER, time_ms=NUMBER, count=NON_NEGATIVE)
 class Positions:
     """Looks up positions in one stream. `LogNamespace.positions` returns an instance.
 

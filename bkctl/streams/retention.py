@@ -9,6 +9,7 @@ from contextlib import suppress
 from functools import partial
 from typing import NamedTuple
 
+from bkctl.client.arguments import NUMBER, checked
 from bkctl.client.bookkeeper import BookKeeper
 from bkctl.errors import (
     BadInputError,
@@ -33,8 +34,10 @@ from bkctl.streams.segments import (
     sorted_segments,
     truncation_changes,
 )
-from bkctl.streams.start import ReaderPosition
+from bkctl.streams.start import POSITION, ReaderPosition
 from bkctl.streams.store import SegmentNode, StreamStore, no_stream_error
+
+_PERIOD = NUMBER.then(lambda period: math.inf if period < 0 else period)  # as in Kafka and Pulsar
 
 
 class Subscriber(NamedTuple):
@@ -49,6 +52,7 @@ class Subscriber(NamedTuple):
     position: Dlsn
 
 
+@checked(end=POSITION, position=POSITION, completed_before_ms=NUMBER, age_ms=_PERIOD, hours=_PERIOD)
 class Upkeep:
     """Manages the retention and the subscribers of one stream. `LogNamespace.upkeep` returns an instance.
 
@@ -143,7 +147,7 @@ class Upkeep:
         A segment expires only if the metadata store's clock agrees with those of its writer and this host.
 
         Args:
-            age_ms: The retention period, which begins when a segment is completed.
+            age_ms: The retention period, which begins when a segment is completed. A negative one never ends.
             unread_too: Also include segments that a subscriber has not read yet.
 
         Returns:
@@ -185,7 +189,7 @@ class Upkeep:
         """Truncate the log segments that were completed more than `hours` ago.
 
         Args:
-            hours: The retention period.
+            hours: The retention period. A negative one keeps all segments, and 0 keeps no completed one.
             unread_too: Also truncate segments that a subscriber has not read yet.
 
         Returns:
@@ -247,8 +251,6 @@ class Upkeep:
             position: The `dlsn` of the last record that was processed, or a reader's `position`.
         """
         self._store.require_writable()
-        if not isinstance(position, tuple):
-            raise BadInputError(f"a position must be a Dlsn, not {type(position).__name__}")
         if isinstance(position, ReaderPosition):
             position = position._replace(slot=position.slot - 1)
         path, data = self._paths.subscriber(checked_subscriber_id(subscriber_id)), dlsn.encode(position)

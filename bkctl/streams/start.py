@@ -3,6 +3,7 @@
 import enum
 from typing import NamedTuple
 
+from bkctl.client.arguments import INT, NON_NEGATIVE, NUMBER, Rule, one_of, satisfying, tuple_of
 from bkctl.formats.dlsn import Dlsn
 
 
@@ -65,3 +66,23 @@ class ReaderPosition(Dlsn):
 
 
 Start = End | Dlsn | AtTxid | AtTime | Last
+
+POSITION = Rule("a Dlsn of three ints", tuple_of(INT, INT, INT).convert).then(
+    lambda position: position if isinstance(position, Dlsn) else Dlsn(*position)
+)
+
+
+def _start_of(kind: type, fields: Rule) -> Rule:
+    return satisfying(kind.__name__, lambda start: isinstance(start, kind)).then(fields.convert)
+
+
+START = Rule(
+    "OLDEST, NEWEST, a Dlsn, AtTxid, AtTime or Last",
+    one_of(
+        satisfying("an end", lambda start: isinstance(start, End)),
+        _start_of(Dlsn, POSITION),
+        _start_of(AtTxid, tuple_of(NUMBER)),
+        _start_of(AtTime, tuple_of(NUMBER)),
+        _start_of(Last, tuple_of(NON_NEGATIVE)),
+    ).convert,
+)

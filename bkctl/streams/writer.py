@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from types import TracebackType
 from typing import Self
 
-from bkctl.client.arguments import payload_bytes, payload_list
+from bkctl.client.arguments import FLAG, payload_bytes, payload_list
 from bkctl.errors import (
     BadInputError,
     BkctlError,
@@ -119,7 +119,7 @@ class LogWriter:
         self._require_capacity()
         self._sender.wake()
         outcome: asyncio.Future[tuple[Dlsn, Dlsn]] = self._loop.create_future()
-        take = self._state.take_set if atomic else self._state.take_many
+        take = self._state.take_set if atomic and FLAG("atomic", atomic) else self._state.take_many
         take(payloads, txid, self._buffer.now_ms, outcome)  # type: ignore[arg-type]  # all are bytes by now
         if atomic:
             self._sender.meter.note_set(payloads)

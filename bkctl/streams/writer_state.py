@@ -40,6 +40,7 @@ from bkctl.formats.log_record import (
     set_bytes,
 )
 from bkctl.formats.log_segment import LogSegment
+from bkctl.streams.options import checked_txid
 from bkctl.streams.record_buffer import RecordBuffer
 
 FULL_BYTES = 128 * 1024  # of buffered records, which are then sent without waiting for more
@@ -195,13 +196,7 @@ class WriterState:
             raise BadInputError("the stream has ended and accepts no more records")
         if size > PAYLOAD_BYTES_MAX:
             raise BadInputError(f"record of {size} bytes: at most {PAYLOAD_BYTES_MAX} are allowed")
-        if txid is None:
-            return max(now_ms, last)
-        if txid >= TXID_MAX:
-            raise BadInputError(f"transaction id {txid} is too large: the maximum is {TXID_MAX - 1}")
-        if txid < last:
-            raise BadInputError(f"transaction id {txid} is lower than the stream's last one, {last}")
-        return txid
+        return max(now_ms, last) if txid is None else checked_txid("txid", txid, last)
 
     @property
     def submitted_count(self) -> int:

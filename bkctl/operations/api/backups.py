@@ -4,11 +4,12 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import TYPE_CHECKING, BinaryIO, Unpack
 
-from bkctl.operations.api.base import AdminBase, changing, undoable
+from bkctl.client.arguments import POSITIVE_INT, checked, optional
+from bkctl.operations.api.base import AdminBase, changing, ledger_id_list, undoable
 from bkctl.operations.api.declaration import changes_only_files, unless_raised
-from bkctl.operations.arguments import ledger_id_list, string_list, valid_ledger_id
 from bkctl.operations.files import FilePath
 from bkctl.operations.progress import ProgressCallback
+from bkctl.types import LedgerId
 
 if TYPE_CHECKING:
     from bkctl.client.options import ClientOptions
@@ -21,6 +22,7 @@ if TYPE_CHECKING:
     from bkctl.operations.metadata.verify import MetadataVerification
 
 
+@checked(keep=optional(POSITIVE_INT))
 class BackupOperations(AdminBase):
     """Operations that save, verify and restore metadata."""
 
@@ -277,7 +279,7 @@ class BackupOperations(AdminBase):
         """
         from bkctl.operations.metadata.restore_plans import plan_partial_restore, select_nodes
 
-        selection = select_nodes(string_list(kinds), ledger_id_list(ledger_ids), string_list(streams))
+        selection = select_nodes(list(kinds), ledger_id_list(ledger_ids), list(streams))
         return await plan_partial_restore(self._client, Path(backup), selection, progress)
 
     @undoable(succeeded=lambda result: not result.blocked)
@@ -320,7 +322,7 @@ class BackupOperations(AdminBase):
         """
         from bkctl.operations.metadata.ledger_file import export_metadata
 
-        return await export_metadata(self._store, valid_ledger_id(ledger_id), Path(file))
+        return await export_metadata(self._store, LedgerId(ledger_id), Path(file))
 
     async def plan_metadata_import(
         self, ledger_id: int, file: FilePath, *, update: bool = False
@@ -344,7 +346,7 @@ class BackupOperations(AdminBase):
         """
         from bkctl.operations.metadata.ledger_file import plan_import
 
-        return await plan_import(self._client, valid_ledger_id(ledger_id), Path(file), update=update)
+        return await plan_import(self._client, LedgerId(ledger_id), Path(file), update=update)
 
     @undoable(succeeded=lambda result: not result.blocked, targets=("ledger_id",))
     async def import_ledger_metadata(self, plan: "MetadataImportPlan") -> "RestoreResult":

@@ -2,12 +2,13 @@
 
 import functools
 import inspect
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Iterable
 from typing import TYPE_CHECKING, Any, TypeVar, Unpack, cast
 
 from bkctl.errors import RefusedError
 from bkctl.operations.api.declaration import Declaration, Declared
 from bkctl.runtime.change_scope import change_scope, current_change
+from bkctl.types import LedgerId
 
 if TYPE_CHECKING:
     from bkctl.client.bookkeeper import BookKeeper
@@ -64,6 +65,11 @@ class AdminBase:
         from bkctl.config.security import admin_access
 
         return admin_access(self._settings)
+
+
+def ledger_id_list(ledger_ids: Iterable[int]) -> list[LedgerId]:
+    """Return the ids in their order, without duplicates."""
+    return list(dict.fromkeys(map(LedgerId, ledger_ids)))
 
 
 def changing(**declared: Unpack[Declared]) -> Callable[[Method], Method]:

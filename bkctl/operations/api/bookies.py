@@ -3,9 +3,10 @@
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from bkctl.client.arguments import NON_NEGATIVE, checked, optional, whole_limit
 from bkctl.operations.api.base import AdminBase, changing, undoable
 from bkctl.operations.api.declaration import unless_raised
-from bkctl.operations.bookies.common import parse_bookie_id, require_non_negative
+from bkctl.operations.bookies.common import parse_bookie_id
 from bkctl.operations.progress import ProgressCallback
 
 if TYPE_CHECKING:
@@ -16,6 +17,7 @@ if TYPE_CHECKING:
     from bkctl.operations.bookies.scrub import ScrubControl
 
 
+@checked(limit=optional(NON_NEGATIVE.then(whole_limit)))
 class BookieOperations(AdminBase):
     """Operations that control a running bookie, or change a bookie's id."""
 
@@ -298,7 +300,6 @@ class BookieOperations(AdminBase):
         """
         from bkctl.operations.bookies.rename import plan_replacement
 
-        require_non_negative(limit=limit)
         return await plan_replacement(
             self._store, parse_bookie_id(old), parse_bookie_id(new), limit, progress
         )
@@ -329,5 +330,4 @@ class BookieOperations(AdminBase):
         """
         from bkctl.operations.bookies.rename import replace_bookie
 
-        require_non_negative(ledgers_per_second=ledgers_per_second)
         return await replace_bookie(self._client, plan, ledgers_per_second, progress, apply=not dry_run)

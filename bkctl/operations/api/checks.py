@@ -4,16 +4,22 @@ from collections.abc import AsyncIterable, AsyncIterator, Callable, Iterable
 from contextlib import aclosing, nullcontext
 from typing import TYPE_CHECKING
 
-from bkctl.client.arguments import check_collection
+from bkctl.client.arguments import (
+    NON_NEGATIVE,
+    NON_NEGATIVE_INT,
+    POSITIVE,
+    POSITIVE_INT,
+    checked,
+    optional,
+    whole_limit,
+    with_method,
+)
 from bkctl.errors import BadInputError
-from bkctl.operations.api.base import AdminBase, undoable
-from bkctl.operations.arguments import ledger_id_list, valid_ledger_id
+from bkctl.operations.api.base import AdminBase, ledger_id_list, undoable
 from bkctl.operations.bookies.common import (
     parse_bookie_id,
     parse_bookie_ids,
     parse_bookie_list,
-    require_non_negative,
-    require_positive,
     require_registered_bookies,
 )
 from bkctl.operations.progress import ProgressCallback, report_step
@@ -38,6 +44,7 @@ class _ReplicationChecks(list["ReplicationCheck"]):
 class CheckOperations(AdminBase):
     """Operations that check bookies and their replicas."""
 
+    @checked(ensemble_size=optional(POSITIVE_INT), max_listed=NON_NEGATIVE)
     async def check_stop(
         self,
         bookies: str | Iterable[str],
@@ -69,7 +76,6 @@ class CheckOperations(AdminBase):
         """
         from bkctl.operations.bookies.stop_check import check_stop
 
-        require_positive(ensemble_size=ensemble_size)
         if not (stopping := parse_bookie_ids(bookies)):
             raise BadInputError("no bookie was given; pass at least one bookie id")
         return await check_stop(
@@ -83,6 +89,7 @@ class CheckOperations(AdminBase):
             progress=progress,
         )
 
+    @checked(ledgers=with_method("a list", "__iter__", "__aiter__"), entries_per_second=optional(POSITIVE))
     async def verify_ledgers(
         self,
         ledgers: "Iterable[int | VerificationScope] | AsyncIterable[int | VerificationScope]",
@@ -116,7 +123,7 @@ class CheckOperations(AdminBase):
         def scope(ledger: int | VerificationScope) -> VerificationScope:
             if isinstance(ledger, VerificationScope):
                 return ledger
-            return VerificationScope(valid_ledger_id(ledger), sample=sample)
+            return VerificationScope(NON_NEGATIVE_INT("each of ledgers", ledger), sample=sample)
 
         async def scopes() -> AsyncIterator[VerificationScope]:
             if isinstance(ledgers, AsyncIterable):
@@ -126,10 +133,9 @@ class CheckOperations(AdminBase):
                 for ledger in ledgers:
                     yield scope(ledger)
 
-        check_collection("ledgers", ledgers)
-        require_positive(entries_per_second=entries_per_second)
         return await verify_ledgers(self._client, scopes(), entries_per_second, on_bad, on_ledger, progress)
 
+    @checked()
     @undoable(
         succeeded=lambda checks: checks.passed,
         changes_cluster=lambda arguments: bool(arguments.get("clear_markers")),
@@ -170,6 +176,7 @@ class CheckOperations(AdminBase):
                     update(done, "")
         return checks
 
+    @checked(within_s=POSITIVE)
     async def probe(
         self,
         bookie_id: str,
@@ -198,7 +205,6 @@ class CheckOperations(AdminBase):
         from bkctl.operations.metadata.recording import without_undo
 
         self._require_writable(write)
-        require_positive(within_s=within_s)
         probe = Probe(
             parse_bookie_id(bookie_id),
             address=None,
@@ -213,6 +219,7 @@ class CheckOperations(AdminBase):
         with without_undo(self._store):
             return await run_probe(probe, nullcontext(self._store))
 
+    @checked(count=optional(NON_NEGATIVE.then(whole_limit), 0))
     async def ping(
         self,
         bookies: str | Iterable[str] | None = None,
@@ -243,7 +250,6 @@ class CheckOperations(AdminBase):
         from bkctl.operations.metadata.recording import without_undo
 
         self._require_writable(write)
-        require_non_negative(count=count, interval_s=interval_s)
         store, result = self._store, result or PingResult()
         chosen = sorted(await require_registered_bookies(store)) if bookies is None else bookies
         with without_undo(store):
@@ -259,6 +265,7 @@ class CheckOperations(AdminBase):
             )
         return result
 
+    @checked()
     async def self_test(
         self, *, result: "SelfTestResult | None" = None, progress: ProgressCallback | None = None
     ) -> "SelfTestResult":

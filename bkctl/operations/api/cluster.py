@@ -2,6 +2,7 @@
 
 from typing import TYPE_CHECKING, Unpack
 
+from bkctl.client.arguments import checked
 from bkctl.operations.api.base import AdminBase, changing
 from bkctl.operations.api.declaration import unless_raised
 from bkctl.operations.progress import ProgressCallback
@@ -12,6 +13,7 @@ if TYPE_CHECKING:
     from bkctl.operations.metadata.migration import MigrationCheck, MigrationRepair
 
 
+@checked()
 class ClusterOperations(AdminBase):
     """Operations that migrate or remove a cluster's metadata."""
 

@@ -3,6 +3,7 @@
 from functools import partial
 from typing import TYPE_CHECKING
 
+from bkctl.client.arguments import checked
 from bkctl.errors import CorruptDataError, MetadataAccessError
 from bkctl.operations.api.base import AdminBase, changing
 from bkctl.operations.api.declaration import unless_raised
@@ -23,6 +24,7 @@ if TYPE_CHECKING:
 _LISTED_MAX = 20
 
 
+@checked()
 class DirectoryOperations(AdminBase):
     """Operations for the ledger directories of running bkctl bookies."""
 

@@ -2,12 +2,13 @@
 
 from functools import partial
 
-from bkctl.errors import BadInputError
+from bkctl.client.arguments import NUMBER, checked
 from bkctl.formats.events import Event
 from bkctl.operations.api.base import AdminBase
 from bkctl.operations.progress import ProgressCallback, notify
 
 
+@checked(since_ms=NUMBER)
 class EventOperations(AdminBase):
     """Reads the history of a cluster."""
 
@@ -29,6 +30,4 @@ class EventOperations(AdminBase):
         """
         from bkctl.monitoring.past_events import read_events
 
-        if not isinstance(since_ms, int | float):
-            raise BadInputError(f"since_ms must be a time in milliseconds since 1970, not {since_ms!r}")
         return await read_events(self._store, since_ms, partial(notify, progress), ledgers=ledgers)

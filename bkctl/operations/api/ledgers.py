@@ -4,10 +4,11 @@ from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, BinaryIO
 
+from bkctl.client.arguments import NON_NEGATIVE_INT, POSITIVE_INT, TEXT, checked, list_of, one_of, optional
+from bkctl.client.replication import ARGUMENT_NAMES, RequestedReplication
 from bkctl.metadata.deletion_pause import set_deletions_paused
-from bkctl.operations.api.base import AdminBase, changing
+from bkctl.operations.api.base import AdminBase, changing, ledger_id_list
 from bkctl.operations.api.declaration import unless_raised
-from bkctl.operations.arguments import ledger_id_list
 from bkctl.operations.bookies.common import warn_if_unknown
 from bkctl.operations.files import FilePath
 from bkctl.operations.progress import ProgressCallback
@@ -20,6 +21,12 @@ if TYPE_CHECKING:
     from bkctl.operations.ledgers.scan import LedgerCount, LedgerListing
 
 
+@checked(
+    targets=one_of(TEXT.then(lambda path: [path] if path else []), list_of(one_of(NON_NEGATIVE_INT, TEXT))),
+    ensemble_size=optional(POSITIVE_INT),
+    write_quorum_size=optional(POSITIVE_INT),
+    ack_quorum_size=optional(POSITIVE_INT),
+)
 class LedgerOperations(AdminBase):
     """Operations that list, delete, export and import ledgers."""
 
@@ -255,4 +262,5 @@ class LedgerOperations(AdminBase):
         from bkctl.operations.ledgers.import_ import import_ledgers
 
         sizes = ensemble_size, write_quorum_size, ack_quorum_size
+        RequestedReplication(*sizes, names=ARGUMENT_NAMES)  # checks that they agree
         return await import_ledgers(self._client, source, sizes, progress, new_ids=new_ids)

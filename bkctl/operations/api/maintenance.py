@@ -3,15 +3,13 @@
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from typing import TYPE_CHECKING
 
-from bkctl.client.arguments import check_collection
+from bkctl.client.arguments import POSITIVE, checked
 from bkctl.errors import RefusedError
 from bkctl.operations.api.base import AdminBase, changing
 from bkctl.operations.api.declaration import unless_raised
 from bkctl.operations.bookies.common import (
     parse_bookie_ids,
     parse_bookie_list,
-    require_non_negative,
-    require_positive,
 )
 from bkctl.operations.progress import ProgressCallback
 from bkctl.types import BookieId
@@ -27,6 +25,7 @@ DEFAULT_BOOKIE_TIMEOUT_S = 900.0
 DEFAULT_PAUSE_S = 10.0
 
 
+@checked(bookie_timeout_s=POSITIVE)
 class MaintenanceOperations(AdminBase):
     """Operations for maintenance mode and rolling restarts."""
 
@@ -231,9 +230,6 @@ class MaintenanceOperations(AdminBase):
             RollingRestartResult,
         )
 
-        require_positive(bookie_timeout_s=bookie_timeout_s)
-        require_non_negative(pause_s=pause_s)
-        check_collection("environment", environment, "a dict")
         options = RestartOptions(bookie_timeout_s, pause_s, parse_ignored(ignore), environment)
         result = RollingRestartResult() if result is None else result
         await RollingRestart(self._store, self._credentials, plan, options, result, progress).run()

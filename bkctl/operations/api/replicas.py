@@ -4,18 +4,23 @@ from collections.abc import Callable, Container, Iterable, Mapping
 from contextlib import nullcontext
 from typing import TYPE_CHECKING
 
-from bkctl.client.arguments import check_collection
-from bkctl.errors import BadInputError
-from bkctl.operations.api.base import AdminBase, undoable
+from bkctl.client.arguments import (
+    FUNCTION,
+    NON_NEGATIVE,
+    checked,
+    number,
+    optional,
+    with_method,
+)
+from bkctl.operations.api.base import AdminBase, ledger_id_list, undoable
 from bkctl.operations.api.declaration import unless_raised
-from bkctl.operations.arguments import ledger_id_list, valid_ledger_id
 from bkctl.operations.bookies.common import (
     DEFAULT_GRACE_S,
     parse_bookie_id,
     parse_bookie_ids,
-    require_non_negative,
 )
 from bkctl.operations.progress import ProgressCallback
+from bkctl.types import LedgerId
 
 if TYPE_CHECKING:
     from bkctl.operations.bookies.accept_loss import LedgerLoss, LossPlan
@@ -31,6 +36,12 @@ def _is_replicated(result: "ReplicationResult") -> bool:
     return not (result.errors or result.unfinished) and list(result.outcomes.values()) != ["gone"]
 
 
+@checked(
+    listed=optional(with_method("a set of ledger ids", "__contains__")),
+    max_skew=number("a fraction of a disk, from 0 to 1", lambda skew: 0 <= skew <= 1),
+    max_bytes=optional(NON_NEGATIVE),
+    on_ledger=optional(FUNCTION),
+)
 class ReplicaOperations(AdminBase):
     """Operations that move, re-replicate or give up replicas."""
 
@@ -68,7 +79,6 @@ class ReplicaOperations(AdminBase):
         from bkctl.operations.bookies.recover import StreamedScan, open_preview
 
         client, parsed = self._client, parse_bookie_id(bookie_id)
-        check_collection("listed", listed)
         others = parse_bookie_ids(also_leaving) - {parsed}
         async with (
             open_preview(client, frozenset([parsed]), on_move, others)
@@ -106,9 +116,6 @@ class ReplicaOperations(AdminBase):
         """
         from bkctl.operations.bookies.decommission import parse_entry_ranges, plan_loss
 
-        check_collection("entries", entries, "a dict")
-        for ranges in entries.values():
-            check_collection("each value of entries", ranges, "a list of (first, last)")
         return await plan_loss(self._client, plan, parse_entry_ranges(entries), progress)
 
     @undoable(succeeded=lambda result: result.removed, targets=("bookie_id",))
@@ -302,7 +309,6 @@ class ReplicaOperations(AdminBase):
         """
         from bkctl.operations.bookies.replicate import replicate_ledgers
 
-        require_non_negative(bytes_per_second=bytes_per_second, grace_s=grace_s)
         return await replicate_ledgers(
             self._client, plan, bytes_per_second, grace_s, on_ledger, progress, ignore_space=ignore_space
         )
@@ -332,7 +338,7 @@ class ReplicaOperations(AdminBase):
         """
         from bkctl.operations.bookies.accept_loss import plan_loss_acceptance
 
-        parsed = valid_ledger_id(ledger_id)
+        parsed = LedgerId(ledger_id)
         return await plan_loss_acceptance(
             self._client, parsed, parse_bookie_ids(lost_bookies), progress, self._admin_access
         )
@@ -383,9 +389,6 @@ class ReplicaOperations(AdminBase):
         """
         from bkctl.operations.bookies.rebalance import plan_rebalance
 
-        require_non_negative(max_bytes=max_bytes)
-        if max_skew < 0 or max_skew > 1:
-            raise BadInputError(f"max_skew is a fraction of a disk, from 0 to 1, not {max_skew}")
         return await plan_rebalance(self._client, max_skew, max_bytes, progress)
 
     @undoable(succeeded=lambda result: not result.failed)

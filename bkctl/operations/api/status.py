@@ -3,9 +3,9 @@
 from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
+from bkctl.client.arguments import POSITIVE, checked, optional
 from bkctl.operations.api.base import AdminBase
-from bkctl.operations.arguments import string_list
-from bkctl.operations.bookies.common import parse_bookie_id, require_positive
+from bkctl.operations.bookies.common import parse_bookie_id
 
 if TYPE_CHECKING:
     from bkctl.admin.rpc.client import AdminClient
@@ -17,6 +17,7 @@ if TYPE_CHECKING:
     from bkctl.operations.status.health import ClusterHealth
 
 
+@checked(within_s=optional(POSITIVE))
 class StatusOperations(AdminBase):
     """Operations that read the state of a cluster."""
 
@@ -41,7 +42,7 @@ class StatusOperations(AdminBase):
         from bkctl.monitoring.health_codes import explain_code
         from bkctl.operations.status.health import health_of
 
-        muted = {explain_code(code).code for code in string_list(mute)}
+        muted = {explain_code(code).code for code in mute}
         poller = self._poller(within_s, ledgers=ledgers)
         try:
             poller.scanner.position = self._scan_position or poller.scanner.position
@@ -115,7 +116,6 @@ class StatusOperations(AdminBase):
         from bkctl.monitoring.settings import PollerSettings, budget_of, for_single_snapshot
         from bkctl.monitoring.sources.live import LiveSource
 
-        require_positive(within_s=within_s)
         settings = PollerSettings(
             **for_single_snapshot(budget_of(within_s)), ledgers=ledgers, statistics=statistics
         )

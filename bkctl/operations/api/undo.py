@@ -3,8 +3,8 @@
 from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
-from bkctl.operations.api.base import AdminBase, undoable
-from bkctl.operations.arguments import ledger_id_list
+from bkctl.client.arguments import checked
+from bkctl.operations.api.base import AdminBase, ledger_id_list, undoable
 from bkctl.operations.files import FilePath
 from bkctl.operations.progress import ProgressCallback
 
@@ -14,6 +14,7 @@ if TYPE_CHECKING:
     from bkctl.operations.metadata.undo_records import UndoRecord
 
 
+@checked()
 class UndoOperations(AdminBase):
     """Operations for the undo log."""
 

@@ -4,7 +4,7 @@ import time
 from collections.abc import Awaitable, Callable, Iterable
 from typing import TYPE_CHECKING
 
-from bkctl.errors import BadInputError, NotFoundError
+from bkctl.errors import NotFoundError
 from bkctl.operations.progress import Progress, ProgressCallback, notify, warn
 from bkctl.types import BookieId
 
@@ -18,33 +18,17 @@ def parse_bookie_id(name: str) -> BookieId:
     """Validate a bookie id. Raises BadInputError."""
     from bkctl.formats import bookie_id
 
-    if not isinstance(name, str):
-        raise BadInputError(f"a bookie id must be a str, not {type(name).__name__}")
     return bookie_id.parse(name)
 
 
 def parse_bookie_list(names: str | Iterable[str]) -> list[BookieId]:
     """Validate one bookie id or several, and remove duplicates. Raises BadInputError."""
-    return list(dict.fromkeys(map(parse_bookie_id, [names] if isinstance(names, str | bytes) else names)))
+    return list(dict.fromkeys(map(parse_bookie_id, [names] if isinstance(names, str) else names)))
 
 
 def parse_bookie_ids(names: str | Iterable[str]) -> frozenset[BookieId]:
     """Parse bookie ids as `parse_bookie_list` does, for callers that need no order."""
     return frozenset(parse_bookie_list(names))
-
-
-def require_non_negative(**values: float | None) -> None:
-    """Raise BadInputError if one of the named arguments is negative or NaN."""
-    for name, value in values.items():
-        if value is not None and not value >= 0:
-            raise BadInputError(f"{name} must be zero or more, not {value}")
-
-
-def require_positive(**values: float | None) -> None:
-    """Raise BadInputError if one of the named arguments is zero, negative or NaN."""
-    for name, value in values.items():
-        if value is not None and not value > 0:
-            raise BadInputError(f"{name} must be more than zero, not {value}")
 
 
 async def registered_bookies(store: "MetadataStore") -> set[BookieId]:

@@ -25,7 +25,6 @@ from bkctl.client.bookkeeper import BookKeeper
 from bkctl.config.security import admin_access
 from bkctl.errors import BadInputError, BkctlError, BookKeeperError, RefusedError
 from bkctl.metadata.retry import STORE_UNAVAILABLE
-from bkctl.operations.arguments import valid_ledger_id
 from bkctl.operations.bookies import control
 from bkctl.operations.bookies.common import registered_bookies, without_notices
 from bkctl.operations.bookies.evacuation import AcceptedLoss, EvacuationOutcome, PlannedLoss
@@ -206,9 +205,7 @@ async def _lack_of_ack_quorum(
 def parse_entry_ranges(entries: Mapping[int, Iterable[tuple[int, int | None]]]) -> AcceptedLoss:
     """Validate inclusive entry ranges, in which None means "to the end". Raises BadInputError."""
     parsed = {
-        valid_ledger_id(ledger_id): [
-            (first, ENTRY_ID_MAX if last is None else last) for first, last in ranges
-        ]
+        LedgerId(ledger_id): [(first, ENTRY_ID_MAX if last is None else last) for first, last in ranges]
         for ledger_id, ranges in entries.items()
     }
     for ledger_id, ranges in parsed.items():

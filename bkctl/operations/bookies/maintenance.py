@@ -9,7 +9,6 @@ from bkctl.errors import BadInputError, ConflictError, NotFoundError, RefusedErr
 from bkctl.formats.maintenance import Reservation
 from bkctl.metadata.maintenance import StaleCheckError
 from bkctl.metadata.store import MetadataStore
-from bkctl.operations.arguments import string_list
 from bkctl.operations.bookies.common import registered_bookies
 from bkctl.operations.bookies.reservations import Active, acquire, caller_name, describe_conflict, release
 from bkctl.operations.bookies.stop_cache import SettledLedgers
@@ -95,7 +94,7 @@ class MaintenanceRequest:
 
 def parse_ignored(names: Iterable[str]) -> frozenset[str]:
     """Validate the names of the reasons that a caller wants to ignore. Raises BadInputError."""
-    ignored = frozenset(string_list(names))
+    ignored = frozenset(names)
     if unknown := sorted(ignored.difference(_IGNORABLE)):
         raise BadInputError(f"'{unknown[0][:80]}' cannot be ignored; choose from {', '.join(_IGNORABLE)}")
     return ignored

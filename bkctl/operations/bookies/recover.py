@@ -34,7 +34,6 @@ from bkctl.metadata.store import MetadataStore
 from bkctl.operations.bookies.common import (
     find_unknown_bookies,
     notify_stray,
-    require_non_negative,
 )
 from bkctl.operations.bookies.evacuation import (
     AcceptedLoss,
@@ -183,9 +182,6 @@ class RecoveryOptions:
     given_up: AcceptedLoss | None = None
     excluded: frozenset[BookieId] = frozenset()
     ignore_space: bool = False
-
-    def __post_init__(self) -> None:
-        require_non_negative(bytes_per_second=self.bytes_per_s, grace_s=self.grace_s)
 
 
 async def find_affected_ledgers(

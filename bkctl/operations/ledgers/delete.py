@@ -12,10 +12,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from bkctl.client.arguments import check_collection
 from bkctl.errors import BkctlError, ConflictError, IncorrectParameterError, MetadataSerializationError
 from bkctl.metadata.ledgers import LedgerManager
-from bkctl.operations.arguments import valid_ledger_id
 from bkctl.operations.files import require_new_file
 from bkctl.operations.ledgers.impact import LedgerImpact, measure_impact
 from bkctl.operations.metadata.identity import require_instance_id
@@ -64,8 +62,6 @@ async def plan_deletion(
     store: "MetadataStore", targets: Iterable[int | str], progress: ProgressCallback | None
 ) -> LedgerDeletionPlan:
     """Read the ledgers, and warn if any of them is a segment of a stream."""
-    targets = [targets] if isinstance(targets, str) and targets else targets
-    check_collection("targets", targets)
     unique = tuple(dict.fromkeys(map(_valid_target, targets)))
     created_ms: dict[LedgerId, int | None] = {}
     corrupt: list[LedgerId] = []
@@ -92,7 +88,7 @@ async def plan_deletion(
 
 def _valid_target(target: int | str) -> LedgerId | str:
     if not isinstance(target, str):
-        return valid_ledger_id(target)
+        return LedgerId(target)
     if not target.startswith("/"):
         raise IncorrectParameterError(f"{target!r} is not a node's path; pass a ledger id as an int")
     return target

@@ -5,7 +5,6 @@ from collections.abc import AsyncGenerator, AsyncIterator, Mapping
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, NamedTuple
 
-from bkctl.client.arguments import check_collection
 from bkctl.errors import BadInputError, MetadataSerializationError
 from bkctl.formats.bookie_id import parse as parse_bookie_id
 from bkctl.operations.progress import ProgressCallback, notify, report_step
@@ -99,18 +98,13 @@ class LedgerFilter:
                 state = MetadataState[state.upper().replace("-", "_")]
             except KeyError:
                 raise BadInputError(f"unknown state '{state}'; use open, in_recovery or closed") from None
-        check_collection("custom_metadata", custom_metadata, "a dict")
         pairs = tuple((custom_metadata or {}).items())
-        if not all(isinstance(value, bytes) for _, value in pairs):
-            raise BadInputError("the values of custom_metadata must be bytes; use str.encode()")
         return cls(state, None if bookie is None else parse_bookie_id(bookie), pairs)
 
     async def older_than(self, age_ms: float | None, store: "MetadataStore") -> "LedgerFilter":
-        """Return a filter that also requires this age, if it is given. Raises BadInputError."""
+        """Return a filter that also requires this age, if it is given."""
         if age_ms is None:
             return self
-        if not age_ms >= 0:
-            raise BadInputError(f"the age must not be negative, but is {age_ms}")
         return replace(self, age=AgeLimit(age_ms, now_ms(), await store.maintenance.now_ms()))
 
     @property

@@ -118,8 +118,6 @@ async def _require_current_store(source: BackupSource) -> None:
 
 
 def _check_arguments(directory: Path, keep: int | None) -> None:
-    if keep is not None and keep < 1:
-        raise BadInputError(f"the number of backups to keep must be at least 1, not {keep}")
     if directory.exists() and not directory.is_dir():
         raise BadInputError(f"{directory} is not a directory")
     if not directory.parent.is_dir():  # it is not created, because it may be a missing mount

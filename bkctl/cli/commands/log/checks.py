@@ -8,7 +8,7 @@ from bkctl.cli.commands.log.namespace import namespace_to_read
 from bkctl.cli.context import metadata_uri
 from bkctl.cli.operation_events import show_notice
 from bkctl.cli.options import is_dry_run
-from bkctl.errors import BadInputError, ConflictError, NotFoundError
+from bkctl.errors import ConflictError, NotFoundError
 
 if TYPE_CHECKING:
     from bkctl.client.replication import RequestedReplication
@@ -52,10 +52,22 @@ async def check_creation(
 
 async def check_txid(namespace: str | None, stream: str, txid: int) -> None:
     """Raise BadInputError if the metadata of an existing stream already has a higher transaction id."""
+    from bkctl.streams.options import checked_txid
+
     with suppress(NotFoundError):
         async with namespace_to_read(namespace) as logs:
-            if txid < (last := await logs.store.max_txid(stream)):
-                raise BadInputError(f"transaction id {txid} is lower than the stream's last one, {last}")
+            checked_txid("--txid", txid, await logs.store.max_txid(stream))
+
+
+async def check_takeover(
+    namespace: str | None, stream: str, sizes: "RequestedReplication", password: bytes
+) -> None:
+    """Raise the error with which the library would refuse to take over an existing stream."""
+    from bkctl.streams import takeover
+
+    with suppress(NotFoundError):
+        async with namespace_to_read(namespace) as logs:
+            await takeover.check_takeover(logs.store, logs.client, stream, sizes, password)
 
 
 async def require_no_writer(logs: "LogNamespace", stream: str) -> None:

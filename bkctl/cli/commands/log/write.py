@@ -8,7 +8,7 @@ import typer
 
 from bkctl.cli import confirm, quantities
 from bkctl.cli.arguments import AckQuorumSize, EnsembleSize, WriteQuorumSize, read_password
-from bkctl.cli.commands.log.checks import check_creation, check_stream_names, check_txid
+from bkctl.cli.commands.log.checks import check_creation, check_stream_names, check_takeover, check_txid
 from bkctl.cli.commands.log.namespace import (
     NamespaceOption,
     StreamArgument,
@@ -25,7 +25,7 @@ from bkctl.cli.standard_input import STDIN
 from bkctl.cli.traits import Traits
 from bkctl.client.replication import RequestedReplication
 from bkctl.errors import BadInputError, BkctlError
-from bkctl.formats.log_record import PAYLOAD_BYTES_MAX, codec_named
+from bkctl.formats.log_record import PAYLOAD_BYTES_MAX
 from bkctl.operations.ledgers.framing import Framing
 from bkctl.runtime.text import count_of
 
@@ -110,7 +110,11 @@ def write(
 
     A stream has one writer at a time. On a cluster without a namespace, this also creates the default one.
     """
-    codec = codec_named(compression)
+    from bkctl.streams.options import CODEC, LedgerShape, WriterOptions, checked_txid
+
+    codec = CODEC("--compression", compression)
+    if txid is not None:
+        checked_txid("--txid", txid, 0)
     sizes = RequestedReplication(ensemble, write_quorum, ack_quorum)
     password = read_password(None) or b""
     if entry_per is Framing.NONE:
@@ -129,7 +133,9 @@ def write(
     waits = wait > 0 and "--wait" in given_options()
     if is_dry_run():
         run(check_creation(namespace, sizes, None if take_over or waits else stream))
-    elif sizes != RequestedReplication() and not waits:  # before a stream is created or its writer is fenced
+        if take_over:
+            run(check_takeover(namespace, stream, sizes, password))
+    elif sizes != RequestedReplication() and not waits:  # before a stream is created
         run(check_creation(namespace, sizes))
     stops = ", after stopping its current writer" if take_over else ""
     confirm.preview(f"appends the input to stream {stream}{stops}; a missing stream is created")
@@ -137,8 +143,6 @@ def write(
         confirm.confirm_change(f"stops the program that writes stream {stream}, if there is one")
 
     async def append() -> Row:
-        from bkctl.streams.recovery import LedgerShape
-        from bkctl.streams.writer import WriterOptions
 
         async with namespace_to_create_in(namespace) as logs:
             return await _write(
