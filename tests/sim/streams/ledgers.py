@@ -81,6 +81,11 @@ class SimClient:
         self.settings = SimpleNamespace(store_patience_ms=None, add_timeout_ms=5_000)
         self.metadata: Any = None
         self.fenced_others = 0  # the open ledgers of other processes that this one has fenced
+        self.chooser = SimpleNamespace(ensemble=self._ensemble)
+        self.pool = SimpleNamespace(channel=lambda _bookie_id: SimpleNamespace(capacity=self.travel))
+
+    async def _ensemble(self, sizes: Any, *_placement: object) -> list[str]:
+        return [f"bookie-{number}" for number in range(sizes.ensemble_size)]
 
     async def travel(self) -> None:
         arrived = self._loop.create_future()

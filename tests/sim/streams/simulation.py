@@ -63,7 +63,7 @@ class Process:
         with self.loop.running():
             self.tree = LogTree(simulation.world, simulation.store, self.loop)
             client = SimClient(simulation.ledgers, self.loop)
-            client.metadata = SimpleNamespace(tree=self.tree)
+            client.metadata = SimpleNamespace(registration=None, tree=self.tree)
             binding = Binding("here", "/ledgers")
             self.logs = LogNamespace(client, self.tree, "/logs", binding, LedgerShape())  # type: ignore[arg-type]
 
