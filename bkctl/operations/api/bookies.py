@@ -3,7 +3,7 @@
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from bkctl.client.arguments import NON_NEGATIVE, checked, optional, whole_limit
+from bkctl.client.arguments import NON_NEGATIVE, checked, integer, optional, whole_limit
 from bkctl.operations.api.base import AdminBase, changing, undoable
 from bkctl.operations.api.declaration import unless_raised
 from bkctl.operations.bookies.common import parse_bookie_id
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from bkctl.operations.bookies.scrub import ScrubControl
 
 
-@checked(limit=optional(NON_NEGATIVE.then(whole_limit)))
+@checked(bytes_per_s=integer(0, 1 << 50), limit=optional(NON_NEGATIVE.then(whole_limit)))
 class BookieOperations(AdminBase):
     """Operations that control a running bookie, or change a bookie's id."""
 

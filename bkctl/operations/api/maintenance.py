@@ -3,7 +3,7 @@
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from typing import TYPE_CHECKING
 
-from bkctl.client.arguments import POSITIVE, checked
+from bkctl.client.arguments import POSITIVE, checked, number
 from bkctl.errors import RefusedError
 from bkctl.operations.api.base import AdminBase, changing
 from bkctl.operations.api.declaration import unless_raised
@@ -24,8 +24,10 @@ DEFAULT_MAINTENANCE_S = 1800.0
 DEFAULT_BOOKIE_TIMEOUT_S = 900.0
 DEFAULT_PAUSE_S = 10.0
 
+_DURATION = number("from 1 s to 7 days", lambda seconds: 1 <= seconds <= 7 * 86_400)
 
-@checked(bookie_timeout_s=POSITIVE)
+
+@checked(duration_s=_DURATION, bookie_timeout_s=POSITIVE)
 class MaintenanceOperations(AdminBase):
     """Operations for maintenance mode and rolling restarts."""
 
@@ -230,6 +232,7 @@ class MaintenanceOperations(AdminBase):
             RollingRestartResult,
         )
 
+        _DURATION("the sum of bookie_timeout_s and pause_s", bookie_timeout_s + pause_s)
         options = RestartOptions(bookie_timeout_s, pause_s, parse_ignored(ignore), environment)
         result = RollingRestartResult() if result is None else result
         await RollingRestart(self._store, self._credentials, plan, options, result, progress).run()

@@ -18,7 +18,6 @@ from bkctl.runtime.text import count_of
 from bkctl.runtime.timestamps import iso_time
 from bkctl.types import BookieId
 
-DURATION_S_MAX = 7 * 86_400
 REASON_CHARS_MAX = 200
 
 _IGNORABLE = tuple(reason for reason in REASONS if reason not in ("changed", "few_copies"))
@@ -68,8 +67,6 @@ class MaintenanceRequest:
     def __post_init__(self) -> None:
         if not self.bookies:
             raise BadInputError("no bookie was given; pass at least one bookie id")
-        if not 1 <= self.duration_s <= DURATION_S_MAX:
-            raise BadInputError(f"a maintenance must last from 1 s to 7 days, not {self.duration_s:g} s")
         if len(self.reason) > REASON_CHARS_MAX:
             raise BadInputError(f"the reason has more than {REASON_CHARS_MAX} characters; shorten it")
 

@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Never
 
-from bkctl.errors import BadInputError, RefusedError
+from bkctl.errors import RefusedError
 from bkctl.formats.scrub import SCRUBBING, ScrubStatus, UnrepairedEntries
 from bkctl.operations.bookies.control import call_bookie
 from bkctl.operations.progress import ProgressCallback, report_step
@@ -19,7 +19,6 @@ if TYPE_CHECKING:
 __all__ = ["ScrubControl", "ScrubStatus", "UnrepairedEntries"]
 
 _POLL_S = 0.3
-_BYTES_PER_S_MAX = 1 << 50
 
 
 class ScrubControl:
@@ -36,8 +35,6 @@ class ScrubControl:
         return await self._call(lambda admin: admin.scrub_status())
 
     async def start(self, bytes_per_s: int) -> ScrubStatus:
-        if not 0 <= bytes_per_s <= _BYTES_PER_S_MAX:
-            raise BadInputError(f"invalid rate of {bytes_per_s} bytes per second: it must be from 0 to 2**50")
         return await self._call(lambda admin: admin.start_scrub(bytes_per_s))
 
     async def pause(self) -> ScrubStatus:
