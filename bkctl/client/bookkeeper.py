@@ -45,7 +45,6 @@ from bkctl.errors import (
     BkctlError,
     ClientClosedError,
     IllegalOperationError,
-    IncorrectParameterError,
     LedgerFencedError,
     LedgerRecoveryError,
     MetadataStoreError,

@@ -75,7 +75,7 @@ class Argument(NamedTuple):
     @property
     def valid_numbers(self) -> tuple[float, ...]:
         if not self.is_number:
-            return NUMBERS if self.annotation == "bool" else ()
+            return {"bool": NUMBERS, "Codec": (0,)}.get(self.annotation, ())
         for pattern, numbers in DOCUMENTED.items():
             if re.search(pattern, str(self)):
                 return numbers
@@ -159,7 +159,7 @@ class Subjects:
         )
         self.add(logs, writer, await logs.reader(name), logs.upkeep(name), logs.positions(name))
         self.add(
-            StatisticsCollector(), counts, counts.ledgers, counts.ledgers.adds, counts.ledgers.adds.latencies
+            StatisticsCollector(), counts, counts.ledgers, counts.ledgers.adds, counts.ledgers.adds.latency
         )
         self.values |= {
             **dict.fromkeys(("first", "last", "entry_id", "timeout_ms", "hours", "age_ms"), 1),
@@ -186,6 +186,7 @@ class Subjects:
         positional, keywords = [], {argument.name: value}
         for each in _parameters(owner, method):
             is_required = each.default is each.empty or each.name in ("uri", "metadata_uri", "entry_id")
+            is_required |= f"{method}.{each.name}" in self.values
             if each.kind is each.VAR_POSITIONAL and each.name in keywords:
                 positional.append(keywords.pop(each.name))
             elif is_required and each.name not in keywords and each.kind is not each.VAR_KEYWORD:

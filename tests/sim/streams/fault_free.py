@@ -1,5 +1,6 @@
 """Runs a program with a namespace and without faults, for tests of single features."""
 
+import time
 from collections.abc import Awaitable, Callable
 from typing import TypeVar
 from unittest.mock import patch
@@ -12,7 +13,12 @@ from tests.sim.world import S, sealed
 T = TypeVar("T")
 
 
-def play(program: Callable[[LogNamespace], Awaitable[T]], simulation: Simulation | None = None) -> T:
+def play(
+    program: Callable[[LogNamespace], Awaitable[T]],
+    simulation: Simulation | None = None,
+    *,
+    ticking: bool = False,
+) -> T:
     """Run `program`, and return its result or raise its exception."""
     simulation = simulation or Simulation(1)
     results: list[T] = []
@@ -24,7 +30,11 @@ def play(program: Callable[[LogNamespace], Awaitable[T]], simulation: Simulation
         except Exception as error:
             errors.append(error)
 
-    with sealed(1_800_000_000), patch.object(tree, "_LOST", 0):
+    def time_ns() -> int:
+        """Return the wall clock, which stands still unless `ticking` is set."""
+        return (1_800_000_000 * S + (simulation.world.now if ticking else 0)) * 1000
+
+    with sealed(1_800_000_000), patch.object(tree, "_LOST", 0), patch.object(time, "time_ns", time_ns):
         process = simulation.start(run)
         simulation.world.run(simulation.world.now + 100 * S)
         process.loop.end()

@@ -10,7 +10,7 @@ pytestmark = pytest.mark.instant
 
 async def test_a_custom_metadata_key_must_be_text():
     async with FakeCluster(3).client() as client:
-        with pytest.raises(IncorrectParameterError, match="must be str, not bytes"):
+        with pytest.raises(IncorrectParameterError, match=r"each key a str.* with bytes"):
             await client.create_ledger(custom_metadata={b"owner": b"me"})
 
 
@@ -26,6 +26,6 @@ async def test_a_poll_for_a_negative_entry_id_is_rejected():
     ledger_id = await cluster.closed_ledger()
     async with cluster.client() as client:
         reader = await client.open_ledger(ledger_id)
-        with pytest.raises(IncorrectParameterError, match="must not be negative"):
+        with pytest.raises(IncorrectParameterError, match=r"entry_id must be .* not -1"):
             await reader.poll(-1, 100)
         assert await reader.try_read_last_add_confirmed() == 99

@@ -217,7 +217,7 @@ async def test_a_closed_client_rejects_creating_and_opening_ledgers() -> None:
 
 
 async def test_an_invalid_or_unknown_client_setting_is_rejected() -> None:
-    with pytest.raises(BadInputError, match="add_timeout_ms: 0"):
+    with pytest.raises(BadInputError, match=r"add_timeout_ms must be .* not 0"):
         ClientSettings(add_timeout_ms=0)
     with pytest.raises(BadInputError, match="unknown client setting"):
         await BookKeeper.connect("memory://", no_such_setting=1)

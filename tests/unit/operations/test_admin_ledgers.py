@@ -162,7 +162,7 @@ async def test_a_deletion_needs_the_undo_log_even_with_a_plain_client(
     assert await stored_ids(uri) == ledger_ids
 
 
-@pytest.mark.parametrize("target", [-1, 1 << 63, "7", 7.0])
+@pytest.mark.parametrize("target", [-1, 1 << 63, "7", 7.5])
 async def test_invalid_deletion_targets_are_rejected(uri: str, target: int | str) -> None:
     await add_ledgers(uri, 0)
     async with await BookKeeperAdmin.connect(uri) as admin:

@@ -178,11 +178,11 @@ def test_retention_under_a_reader_is_reported() -> None:
         await fill(logs)
         reader = await logs.reader("s")
         await take(reader, 1)
-        await logs.upkeep("s").retain(-1)
+        await logs.upkeep("s").retain(0)
         with pytest.raises(RecordsGoneError):
             await take(reader)
 
-    play(program)
+    play(program, ticking=True)
 
 
 def test_starts_that_mean_whatever_is_left_report_no_gap() -> None:

@@ -332,13 +332,13 @@ def test_a_writer_may_delete_what_is_old() -> None:
     async def program(logs: LogNamespace) -> None:
         await three_segments(logs)
         await logs.commit("s", "slow", Dlsn(2, 0, 0))
-        for hours, left in (1.0, [1, 2, 3, 4]), (-1.0, [2, 3, 4, 5]):  # the clock stands still
+        for hours, left in (1.0, [1, 2, 3, 4]), (0, [2, 3, 4, 5]):
             async with await logs.writer("s", options=WriterOptions(retention_hours=hours)) as writer:
                 await writer.write(b"new")
                 await asyncio.sleep(1)
             assert [segment.number for segment in await logs.store.segments("s")] == left
 
-    play(program)
+    play(program, ticking=True)
 
 
 def test_a_writer_that_was_replaced_learns_of_it() -> None:

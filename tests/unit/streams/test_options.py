@@ -25,7 +25,7 @@ def test_only_a_retention_that_has_passed_deletes_records(hours, kept, by_writer
             await logs.upkeep("s").retain(hours)
         return [record.payload async for record in await logs.reader("s")]
 
-    assert play(program).count(b"old") == kept
+    assert play(program, ticking=True).count(b"old") == kept
 
 
 @pytest.mark.parametrize(("minutes", "segments"), [(math.inf, [1, 1]), (1e-9, [1, 2])])
@@ -38,4 +38,4 @@ def test_a_segment_ends_only_after_its_time(minutes, segments):
                 await asyncio.sleep(10)
         return [record.dlsn.segment async for record in await logs.reader("s")]
 
-    assert play(program) == segments
+    assert play(program, ticking=True) == segments
