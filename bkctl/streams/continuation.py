@@ -25,6 +25,7 @@ class Continuation:
         self._loop = asyncio.get_running_loop()
         self._outage: Outage | None = None
         self._timer: asyncio.TimerHandle | None = None
+        self._due_s = math.inf  # of that timer
         self._stopped = asyncio.Event()
 
     def tolerates(self, error: BaseException) -> bool:
@@ -89,9 +90,9 @@ class Continuation:
 
     def _expire_within(self, delay_s: float) -> None:
         due_s = self._loop.time() + delay_s
-        if due_s < (math.inf if self._timer is None else self._timer.when()):
+        if due_s < self._due_s:
             self._cancel_timer()
-            self._timer = self._loop.call_at(due_s, self._expire)
+            self._timer, self._due_s = self._loop.call_at(due_s, self._expire), due_s
 
     def _expire(self) -> None:
         if self._give_up is not None and self._outage is not None:
@@ -100,4 +101,4 @@ class Continuation:
     def _cancel_timer(self) -> None:
         if self._timer is not None:
             self._timer.cancel()
-            self._timer = None
+            self._timer, self._due_s = None, math.inf

@@ -334,7 +334,8 @@ class RecordSender:
             assert ledgers.newest is not None
             waiting_bytes = self._buffer.waiting_bytes
             _acknowledge(state.recovered(ledgers.newest.last_entry_id))
-            self.meter.count_stored(waiting_bytes - self._buffer.waiting_bytes)
+            if stored_bytes := waiting_bytes - self._buffer.waiting_bytes:
+                self.meter.count_stored(stored_bytes)
         self._mark_visible(state.stored_count)
         if state.busy or self._lacks_end_marker:
             await ledgers.allocate_reachable()

@@ -1,6 +1,8 @@
 """Apache DistributedLog and bkctl read and continue each other's streams."""
 
+import asyncio
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -151,6 +153,55 @@ async def test_java_sees_the_records_of_an_open_segment_after_a_wait_or_an_aband
         await writer.write(b"two", 2)
         await writer.abandon()
         assert [row[-1] for row in streams.read(name, 2)] == ["one", "two"]
+
+
+async def test_java_reads_and_takes_over_from_a_continuing_writer(streams: Streams) -> None:
+    name, wanted = "continued", ["before", "a", "b", "after", "java"]
+    async with await streams.ours() as logs:
+        ours = await logs.writer(name, options=WriterOptions(max_outage_ms=60_000))
+        await ours.write(b"before", 1)
+        await ours.wait_visible()
+        assert [row[-1] for row in streams.read(name, 1)] == wanted[:1]
+
+        async def create_fenced_once(**shape: Any) -> Any:
+            del logs.client.create_ledger
+            ledger = await logs.client.create_ledger(**shape)
+            await logs.client.fence_ledger(ledger.ledger_id)
+            return ledger
+
+        logs.client.create_ledger = create_fenced_once  # the second segment stays empty
+        await logs.client.fence_ledger((await logs.store.segments(name))[0].ledger_id)
+        assert await ours.append_many([b"a", b"b"], 2, atomic=True) == (Dlsn(3, 0, 0), Dlsn(3, 0, 1))
+        await ours.write(b"after", 3)
+        await ours.wait_visible()
+        streams.namespace("successor", writeLockEnabled="false")  # so that only the versions reveal it
+        streams.writer(name, "successor")
+        streams.write(name, (4, "java"))
+        assert [row[-1] for row in streams.java.call("read", name=name, count=4)] == wanted[1:]
+        streams.java.call("close", name=name)
+        with pytest.raises(StreamTakenError):
+            await ours.write(b"too late", 5)
+        assert await read(logs, name) == streams.read(name, 5)
+
+
+@pytest.mark.parametrize("end", ["exit", "drop", "namespace"])
+async def test_java_reads_and_continues_after_each_end_of_a_writer(streams: Streams, end: str) -> None:
+    name = f"left-by-{end}"
+    async with await streams.ours() as logs:
+        writer = await logs.writer(name, options=WriterOptions(visible_after_ms=3_600_000))
+        await writer.write(b"ours", 1)
+        if end == "exit":
+            with suppress(SystemExit):
+                async with writer:
+                    raise SystemExit
+        elif end == "drop":
+            del writer
+            await asyncio.sleep(0)  # its close starts in the next iteration
+    assert [row[-1] for row in streams.read(name, 1)] == ["ours"]
+    streams.writer(name)
+    streams.write(name, (2, "java"))
+    streams.java.call("close", name=name)
+    assert [row[2:] for row in streams.read(name, 2)] == [[0, "ours"], [1, "java"]]
 
 
 async def test_a_takeover_fences_the_other_library(streams: Streams) -> None:

@@ -6,10 +6,12 @@ from functools import partial
 from typing import Any, NamedTuple
 from unittest.mock import patch
 
+from bkctl.errors import LedgerFencedError
 from bkctl.metadata.api import ANY_VERSION, Op, SetOp
 from bkctl.runtime import timestamps
-from bkctl.streams import recovery, retention
+from bkctl.streams import continuation, outage, recovery, retention
 from bkctl.streams.reader_state import ReaderState
+from bkctl.streams.recovery import StreamLedgers
 from bkctl.streams.store import StreamStore
 from bkctl.streams.writer_state import WriterState
 from tests.sim.mutant import edited
@@ -30,11 +32,11 @@ class Mutant(NamedTuple):
 def _no_versions() -> Iterator[None]:
     commit = StreamStore.commit
 
-    async def blind(self: StreamStore, name: str, change: Any) -> Any:
+    async def blind(self: StreamStore, name: str, change: Any, *, unsure: bool = False) -> Any:
         ops: list[Op] = [
             op._replace(version=ANY_VERSION) if isinstance(op, SetOp) else op for op in change[0]
         ]
-        return await commit(self, name, (ops, change[1]))
+        return await commit(self, name, (ops, change[1]), unsure=unsure)
 
     with patch.object(StreamStore, "commit", blind):
         yield
@@ -53,6 +55,17 @@ def _forgets_records() -> AbstractContextManager[Any]:
     async def nothing(*_arguments: Any) -> None: ...
 
     return patch.object(recovery, "last_record", nothing)
+
+
+def _recovers(before: str, after: str) -> Callable[[], AbstractContextManager[Any]]:
+    return partial(edited, WriterState, "recovered", (before, after))
+
+
+def _fence_is_final() -> AbstractContextManager[Any]:
+    def is_transient(error: BaseException) -> bool:
+        return outage.is_transient(error) and not isinstance(error, LedgerFencedError)
+
+    return patch.object(continuation, "is_transient", is_transient)
 
 
 def _judged_by(choose):
@@ -94,6 +107,52 @@ MUTANTS = [
         lambda: patch.object(retention, "is_older", lambda limit_ms, *ages_ms: min(ages_ms) > limit_ms),
         100,
     ),
+    Mutant(
+        "L10",
+        "a continuing writer repeats the last recovered entry",
+        _recovers("<= last_entry_id", "< last_entry_id"),
+        400,
+    ),
+    Mutant(
+        "L11",
+        "a continuing writer acknowledges a lost entry",
+        _recovers("<= last_entry_id", "<= last_entry_id + 1"),
+        400,
+    ),
+    Mutant(
+        "L12",
+        "newer records overtake the repeated ones",
+        _recovers("payloads + self.buffer.payloads", "self.buffer.payloads + payloads"),
+        400,
+    ),
+    Mutant(
+        "L13",
+        "repeated records get other transaction ids",
+        _recovers("txids + self.buffer.txids", "self.buffer.txids + txids"),
+        400,
+    ),
+    Mutant(
+        "L14", "a record set is repeated as a plain record", _recovers("sets | self._sets", "self._sets"), 400
+    ),
+    Mutant(
+        "L15",
+        "a control record takes no entry id",
+        partial(edited, WriterState, "control_entry", ("self._next_entry_id += 1", "pass")),
+        400,
+    ),
+    Mutant(
+        "L16",
+        "a continuing writer takes the stream back from its successor",
+        lambda: patch.object(StreamLedgers, "recover_own", StreamLedgers.take_over),
+        400,
+    ),
+    Mutant(
+        "L17",
+        "a repeated transaction mistakes its first attempt for a takeover",
+        partial(edited, StreamLedgers, "_commit", ("unsure=True", "unsure=False")),
+        400,
+    ),
+    Mutant("L18", "every fence counts as a takeover", _fence_is_final, 400),
 ]
 
 

@@ -1,7 +1,8 @@
 """Simulates writers that compete for one stream, and readers that tail it.
 
 The production code of `bkctl.streams` runs in virtual time. Writers take over from one another, crash, and
-lose their sessions. After one of them has written a last record, these invariants must hold:
+lose their sessions. In half of the runs, there are also outages, after which most writers continue. After a
+last record has been written, these invariants must hold:
 
 - S1 All readers have read the same records in the same order.
 - S2 Every acknowledged record is at the position that was returned to its writer.
@@ -11,9 +12,14 @@ lose their sessions. After one of them has written a last record, these invarian
 - S6 An atomic batch is either complete or absent.
 - S7 Retention removes no record that is younger than its period, although one machine's clock is wrong.
 - S8 Retention eventually removes every completed segment.
+- S9 Every record has the transaction id that its writer assigned.
+- S10 A writer without a limit on outages ends only if another one competes, and settles all its records.
+- S11 The stream has no record that a writer was given after a successor had opened the stream.
+- S12 An open writer fences only its own ledgers.
 """
 
 import asyncio
+import math
 import time
 from collections import Counter
 from collections.abc import Callable, Coroutine
@@ -22,7 +28,7 @@ from types import SimpleNamespace
 from typing import Any
 from unittest.mock import patch
 
-from bkctl.errors import BkctlError
+from bkctl.errors import BkctlError, StreamTakenError
 from bkctl.formats import log_segment
 from bkctl.formats.dlsn import Dlsn
 from bkctl.formats.log_binding import Binding
@@ -43,6 +49,7 @@ from bkctl.types import EntryId, LedgerId
 from tests.sim.event_loop import SimLoop
 from tests.sim.streams.clocks import RETENTION_US, Clocks
 from tests.sim.streams.ledgers import LedgerWorld, SimClient, _Ledger
+from tests.sim.streams.outages import Outages
 from tests.sim.streams.tree import LogTree
 from tests.sim.world import MS, S, World, sealed
 
@@ -57,12 +64,13 @@ _CLOCK_S = 1_800_000_000
 class Process:
     """A program with its own session and namespace handle."""
 
-    def __init__(self, simulation: "Simulation") -> None:
+    def __init__(self, simulation: "Simulation", patience_ms: int | None = None) -> None:
         self.loop = SimLoop(simulation.world)
         simulation.clocks.assign(self.loop)
         with self.loop.running():
             self.tree = LogTree(simulation.world, simulation.store, self.loop)
-            client = SimClient(simulation.ledgers, self.loop)
+            self.client = client = SimClient(simulation.ledgers, self.loop)
+            client.settings.store_patience_ms = patience_ms
             client.metadata = SimpleNamespace(registration=None, tree=self.tree)
             binding = Binding("here", "/ledgers")
             self.logs = LogNamespace(client, self.tree, "/logs", binding, LedgerShape())  # type: ignore[arg-type]
@@ -92,6 +100,11 @@ class Simulation:
         self.written_us: dict[bytes, int] = {}  # when each record was given to its writer
         self.together: list[list[bytes]] = []  # atomic batches
         self.readers: list[list[LogRecord]] = []
+        self.txids: dict[bytes, int] = {}
+        self.has_outages = False
+        self.writing: dict[Process, bytes] = {}  # the open writers of live processes
+        self.superseded: dict[bytes, int] = {}  # how many records a writer had when a successor opened
+        self.contested_us: float = -1  # the last time at which two writers may have competed
         self.calm = False
         self.cut_at = Dlsn(1, 0, 0)
         self.store.create(CreateOp("/logs"), 0, sequential=False, parents=True)
@@ -103,8 +116,11 @@ class Simulation:
         rng = process.loop.world.stream(f"writer {len(self.given)}")
         while not self.calm:
             options = WriterOptions(
-                segment_bytes=rng.choice((100, 400, 10_000)), visible_after_ms=rng.choice((0.5, 3))
+                segment_bytes=rng.choice((100, 400, 10_000)),
+                visible_after_ms=rng.choice((0.5, 3)),
+                max_outage_ms=rng.choice((0, 60, math.inf, math.inf, math.inf)) if self.has_outages else 0,
             )
+            earlier, began_us = list(self.writing.values()), self.world.now
             try:
                 writer = await process.logs.writer(
                     NAME, take_over=rng.random() < 0.4, wait_ms=rng.random() * 100, options=options
@@ -117,10 +133,19 @@ class Simulation:
                 await writer.close()
                 return
             self.covered["opened"] += 1
-            await self._use(process, writer, rng)
+            for who in earlier:
+                self.superseded.setdefault(who, len(self.given[who]))
+            fenced = process.client.fenced_others
+            error = await self._use(process, writer, rng)
+            del self.writing[process]
+            assert process.client.fenced_others == fenced, "S12: a writer has fenced another one"
+            if error is not None and options.max_outage_ms == math.inf:
+                assert isinstance(error, StreamTakenError), f"S10: a writer ended with {error!r}"
+                assert self.contested_us >= began_us, "S10: a writer reported a takeover without a rival"
 
-    async def _use(self, process: Process, writer: LogWriter, rng: Any) -> None:
-        who = b"%d" % len(self.given)
+    async def _use(self, process: Process, writer: LogWriter, rng: Any) -> BkctlError | None:
+        """Write and end the writer. Return the error with which it has failed."""
+        who = self.writing[process] = b"%d" % len(self.given)
         given = self.given[who] = []
         try:
             for _ in range(rng.randrange(8)):
@@ -128,6 +153,8 @@ class Simulation:
                     self._append(writer, who, given, rng)
                 if rng.random() < 0.6:
                     await writer.flush()
+                if self.has_outages and rng.random() < 0.4:  # puts a control record between the entries
+                    await writer.wait_visible()
                 await _sleep(rng.random() * rng.choice((0.1, 8, 60)))
             if rng.random() < 0.7:
                 await writer.close()
@@ -137,24 +164,30 @@ class Simulation:
         except BkctlError as error:
             self.covered[f"writer ended: {type(error).__name__}"] += 1
             await writer.abandon()
+            return error
+        return None
 
     def _append(self, writer: LogWriter, who: bytes, given: list[bytes], rng: Any) -> None:
         """Append a record or an atomic batch."""
-        count = rng.choice((1, 1, 1, 3))
+        count = rng.choice((1, 1, 1, 3, 5) if self.has_outages else (1, 1, 1, 3))
         payloads = [b"%s/%d" % (who, len(given) + n) for n in range(count)]
         atomic = count > 1 and rng.random() < 0.5
         outcome: Any = writer.append(payloads[0])
         if count > 1:
             outcome = writer.append_many(payloads[1:], atomic=atomic)
         given += payloads
+        self.txids |= dict.fromkeys(payloads, writer.last_txid)
         self.written_us |= dict.fromkeys(payloads, self.world.now)
         if atomic:
             self.together.append(payloads[1:])
 
         def settled(done: Any) -> None:
             if not done.cancelled() and done.exception() is None:
-                positions = [done.result()] if count == 1 else done.result()
-                self.acked |= dict(zip(payloads[-len(positions) :], positions, strict=True))
+                if count == 1:
+                    self.acked[payloads[0]] = done.result()
+                    return
+                first, last = self.acked[payloads[1]], self.acked[payloads[-1]] = done.result()
+                self.covered["a batch spans segments"] += first[0] != last[0]
 
         outcome.add_done_callback(settled)
 
@@ -215,6 +248,7 @@ class Simulation:
 
     async def end(self, process: Process) -> None:
         """Write the last record, after the faults have ended."""
+        self.contested_us = math.inf
         while True:
             try:
                 writer = await process.logs.writer(NAME, take_over=True)
@@ -233,16 +267,26 @@ class Simulation:
         if rng < 0.4:
             self.covered["killed"] += 1
             process.kill()
-            process = self.start(self.write)
+            self.writing.pop(process, None)
+            process = self.start_writer()
         elif rng < 0.7 and process.tree.session_state.value == "connected":
             self.covered["session lost"] += 1
             process.tree.expire()
         self.world.after(int(self.random.random() * 300 * MS), lambda: self.trouble(process))
 
-    def start(self, program: Callable[[Process], Coroutine[Any, Any, None]]) -> Process:
-        process = Process(self)
+    def start(
+        self, program: Callable[[Process], Coroutine[Any, Any, None]], patience_ms: int | None = None
+    ) -> Process:
+        process = Process(self, patience_ms)
         process.run(program)
         return process
+
+    def start_writer(self) -> Process:
+        """Start a writing process. With little patience, every lost message is an outage of the store."""
+        return self.start(self.write, self.random.choice((None, 10)) if self.has_outages else None)
+
+    def _contest(self) -> None:
+        self.contested_us = max(self.contested_us, self.world.now)
 
     def java(self) -> None:
         """Imitate a Java writer that locks the stream, deletes an empty segment and reuses its number."""
@@ -251,6 +295,7 @@ class Simulation:
         lock, segments = self.store.find(_PATHS.lock), self.store.find(_PATHS.segments)
         if lock is None or segments is None or lock.children:
             return
+        self._contest()
         still_open = [name for name in segments.children if name.startswith("inprogress")]
         if segments.children and not still_open and self.random.random() < 0.3:
             self._begin(max(int(name.rpartition("_")[2]) for name in segments.children) + 1)
@@ -268,6 +313,7 @@ class Simulation:
 
     def _delete(self, name: str, segment: LogSegment) -> None:
         """Delete the segment, unless another writer has taken over meanwhile."""
+        self._contest()
         del self.ledgers.ledgers[segment.ledger_id]
         if self.store.find(_PATHS.segment(name)) is not None:
             self.store.delete(DeleteOp(_PATHS.segment(name), ANY_VERSION))
@@ -295,6 +341,7 @@ class Simulation:
         taken = {int(name.rpartition("_")[2]) for name in highest.children}
         if lock.children or int(highest.data) != old.number or old.number in taken:
             return
+        self._contest()
         who = b"java %d" % old.number
         payloads = [b"%s/%d" % (who, n) for n in range(2)]
         self.given[who] = payloads
@@ -341,8 +388,13 @@ class Simulation:
         elif upkeep < 0.8:
             self.start(self.retain)
         self.clocks.start(_TROUBLE_US)
-        for _ in range(self.random.choice((1, 2, 3))):
-            process = self.start(self.write)
+        self.has_outages = self.world.stream("profile").random() < 0.5
+        if self.has_outages:
+            Outages(self.ledgers, _TROUBLE_US).schedule()
+        if (writers := self.random.choice((1, 2, 3))) > 1:
+            self.contested_us = math.inf
+        for _ in range(writers):
+            process = self.start_writer()
             self.world.after(int(self.random.random() * 300 * MS), lambda p=process: self.trouble(p))
         self.world.after(10 * MS, self.java)
         self.ledgers.absence = 0.01
@@ -386,6 +438,10 @@ class Simulation:
         for who, given in self.given.items():
             there = [payload for payload in first if payload.startswith(who + b"/")]
             assert there == given[: len(there)], f"S4: of writer {who!r} there are {there}"
+            assert len(there) <= self.superseded.get(who, len(given)), f"S11: writer {who!r} went on"
+        for record in self.readers[0]:
+            assert record.txid == self.txids.get(record.payload, record.txid), f"S9: {record}"
+        assert not self.writing, f"S10: the writers {list(self.writing.values())} still wait"
         for seen in self.readers:
             ids = [record.sequence_id for record in seen]
             assert ids == list(range(len(first) - len(ids), len(first))), f"S5: {ids}"

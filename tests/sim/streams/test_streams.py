@@ -24,6 +24,7 @@ def test_the_same_with_more_seeds() -> None:
     for seed in range(8, SEEDS):
         covered += run(seed).covered
     wanted = ("opened", "killed", "session lost", "java used a number again", "reader resumed", "expired")
+    wanted += ("bookies stopped", "fenced without a takeover", "writer ended: WriteError")
     assert [what for what in wanted if not covered[what]] == []
 
 
