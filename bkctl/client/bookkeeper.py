@@ -667,6 +667,7 @@ class BookKeeper:
 
     async def _end_writers(self) -> None:
         await run_all(writer._end_soon() for writer in list(self._writers))
+        self.rounds.stop()
 
     async def _end_reads(self) -> None:
         for reader in list(self._readers):

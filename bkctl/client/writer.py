@@ -149,6 +149,7 @@ class LedgerWriter:
             is_optional=lambda: self._adds.change_is_optional,
         )
         self._guard = self._actions.guard
+        self._holds: list[asyncio.TimerHandle] = []  # the timers of `_HELD_S`, oldest first
         steps = WriterCallbacks(partial(self._guard, self._flush), self._send_failed, self._wake_waiters)
         self._appends = AppendQueue(
             self._loop, self._adds.fast_path, digester, turn.joined, steps, self._counters.adds
@@ -512,8 +513,8 @@ class LedgerWriter:
                     self._monitor.timeouts.resent_to(action.resent_to, self._loop.time())
                 case ChooseReplacements():
                     self._actions.choose_replacements(action)
-                    self._actions.call_later(
-                        _HELD_S, self._perform, self._adds.resume_acks, self._adds.ensemble_changes
+                    self._holds.append(
+                        self._actions.call_later(_HELD_S, self._end_hold, self._adds.ensemble_changes)
                     )
                 case WriteMetadata():
                     self._actions.write_metadata(action)
@@ -523,6 +524,10 @@ class LedgerWriter:
                     raise AssertionError(f"not an action of a writer: {action}")
         if self.closed:
             self._release()
+
+    def _end_hold(self, attempt: int) -> None:
+        del self._holds[:1]
+        self._perform(self._adds.resume_acks, attempt)
 
     def _crashed(self, cause: BaseException) -> None:
         """End this writer after an unexpected error, so that no caller waits. The ledger stays open."""
@@ -584,6 +589,8 @@ class LedgerWriter:
         self._flow_control.wake()
         self._monitor.stop()
         self._quorum_monitor.stop()
+        while self._holds:
+            self._holds.pop().cancel()
         self._explicit_lac.stop()
         self._channels.detach()
         self._start_backfill()

@@ -4,6 +4,8 @@ Source: upstream ZkLedgerIdGenerator, LongZkLedgerIdGenerator.
 """
 
 import asyncio
+from contextlib import suppress
+from functools import partial
 
 from bkctl.errors import (
     LedgerIdOverflowError,
@@ -23,6 +25,8 @@ from bkctl.formats.ledger_id import (
 from bkctl.formats.ledger_path import ManagerType
 from bkctl.metadata.api import ANY_VERSION, MetadataTree
 from bkctl.metadata.generations import Generations
+from bkctl.metadata.retry import STORE_UNAVAILABLE, RetryPolicy
+from bkctl.runtime.tasks import cancel
 from bkctl.types import LedgerId
 
 _FIRST_HOB = 1
@@ -45,6 +49,14 @@ class LedgerIdGenerator:
         self._counter = Generations(tree, root, manager)
         self._highest_id = -1
         self._skip_at_s: float | None = None  # set while the store's counter is not above `_highest_id`
+        self._unswept: set[str] = set()  # the parents below which this session may have left a node
+        self._sweeping: asyncio.Task[None] | None = None
+        self._is_closed = False
+
+    async def close(self) -> None:
+        """Stop deleting leftover nodes, because the end of the session removes them."""
+        self._is_closed = True
+        await cancel([self._sweeping])
 
     async def next(self) -> LedgerId:
         """Return an id that has not been generated before. A ledger with that id may nevertheless exist.
@@ -140,11 +152,34 @@ class LedgerIdGenerator:
                 await self._create(parent)
                 stat = await self._tree.set(parent, b"", ANY_VERSION)
             return f"{ID_PREFIX}{stat.version:010d}"
-        path = await self._tree.create(
-            f"{parent}/{ID_PREFIX}", ephemeral=True, sequential=True, parents=parents
-        )
-        await self._delete_quietly(path, ANY_VERSION)
+        try:
+            path = await self._tree.create(
+                f"{parent}/{ID_PREFIX}", ephemeral=True, sequential=True, parents=parents
+            )
+            if not await self._delete_quietly(path, ANY_VERSION):
+                self._sweep_later(parent)
+        except (asyncio.CancelledError, *STORE_UNAVAILABLE):
+            self._sweep_later(parent)
+            raise
         return path.rpartition("/")[2]
+
+    def _sweep_later(self, parent: str) -> None:
+        """Delete this session's nodes in the background, because the session may last for months."""
+        self._unswept.add(parent)
+        if not self._is_closed and (self._sweeping is None or self._sweeping.done()):
+            self._sweeping = asyncio.create_task(self._sweep(), name="delete the nodes of ledger ids")
+
+    async def _sweep(self) -> None:
+        with suppress(MetadataStoreError):
+            while self._unswept:
+                await RetryPolicy(self._tree, None).call(partial(self._delete_own_nodes, self._unswept.pop()))
+
+    async def _delete_own_nodes(self, parent: str) -> None:
+        """Delete them all. A concurrent call needs only the name of its node."""
+        for name in sorted(await self._tree.child_names(parent)):
+            stat = await self._tree.exists(f"{parent}/{name}") if name.startswith(ID_PREFIX) else None
+            if stat is not None and stat.owner == self._tree.session_id:
+                await self._tree.delete_if_exists(f"{parent}/{name}")
 
     async def _create(self, path: str) -> None:
         try:
@@ -152,8 +187,10 @@ class LedgerIdGenerator:
         except NodeExistsError:  # another client created it first
             pass
 
-    async def _delete_quietly(self, path: str, version: int) -> None:
+    async def _delete_quietly(self, path: str, version: int) -> bool:
+        """Try to delete an empty node, and return whether the store has responded."""
         try:
             await self._tree.delete(path, version)
-        except MetadataStoreError:  # the empty node is removed with the session or by a later attempt
-            pass
+        except MetadataStoreError as error:
+            return not isinstance(error, STORE_UNAVAILABLE)
+        return True

@@ -295,8 +295,10 @@ class LedgerManager:
         return self._watches.start(f"metadata of ledger {ledger_id}", read)
 
     async def close(self) -> None:
-        """Cancel all watches."""
+        """Cancel all watches and background work."""
         await self._watches.close()
+        if "_ids" in vars(self):  # it has been created
+            await self._ids.close()
 
     def _path(self, ledger_id: LedgerId) -> str:
         return ledger_path(self._root, self._manager, ledger_id)

@@ -84,6 +84,7 @@ class CoalescedReader:
                 which the bookie was chosen, the coroutine that continues the read, and its start time.
         """
         self.metadata = metadata
+        self.on_settled: Callable[[], None] | None = None  # called when a request has been served
         self._segments = segments
         self._confirmed = confirmed
         self._fallback = fallback
@@ -170,6 +171,8 @@ class CoalescedReader:
             self._fall_back(group, waiters, [*bad.values()])
         if not group.waiters:
             del self.unanswered[group]
+            if self.on_settled is not None:
+                self.on_settled()
 
     def _settle(
         self, group: _Group, responses: list[tuple[EntryId, bytes | BookKeeperError]]

@@ -83,6 +83,7 @@ class DirectReader:
             fallback: Called with a read that needs the general read path.
         """
         self.metadata = metadata
+        self.on_settled: Callable[[], None] | None = None  # called when a request has been served
         self.opened = segments.digester.opener(Entry, segments.ledger_id)
         self._segments = segments
         self._ledger_id = segments.ledger_id
@@ -173,6 +174,8 @@ class DirectReader:
             self._confirmed(self._lac)
         if future is not None and not future.done():
             future.set_result(entry)
+        if self.on_settled is not None:
+            self.on_settled()
 
     def fall_back(self, read: DirectRead) -> None:
         """Hand a failed or slow read to the general read path."""

@@ -19,8 +19,6 @@ from bkctl.native.outcome import new_outcome
 from bkctl.quorum.reads import Entry, SegmentRead
 from bkctl.types import EntryId, LedgerMetadata
 
-_RELEASE_AGAIN_S = 0.1
-
 Finish = Callable[[LedgerMetadata, SegmentRead, int], Awaitable[list[Entry]]]
 
 
@@ -51,6 +49,7 @@ class ReadDispatcher:
         self._loop = asyncio.get_running_loop()
         self._wanted: Waiters = {}
         self._tasks: set[asyncio.Task[None]] = set()
+        self._is_releasing = False
 
     def update_metadata(self, metadata: LedgerMetadata) -> None:
         """Use new ledger metadata for all further reads."""
@@ -58,9 +57,20 @@ class ReadDispatcher:
 
     def release(self) -> None:
         """Break the reference cycles once the reads in flight have finished. No read may follow."""
-        if self._wanted or self._tasks or self._direct.busy or self._coalesced.unanswered:
-            self._loop.call_later(_RELEASE_AGAIN_S, self.release)
+        self._is_releasing = True
+        self._direct.on_settled = self._coalesced.on_settled = self._release_soon
+        self._release_if_idle()
+
+    def _release_soon(self) -> None:
+        if self._is_releasing:
+            self._loop.call_soon(self._release_if_idle)
+
+    def _release_if_idle(self) -> None:
+        if not self._is_releasing or self._wanted or self._tasks:
             return
+        if self._direct.busy or self._coalesced.unanswered:
+            return
+        self._is_releasing = False
         self._direct.release()
         self._coalesced.release()
         del self._direct, self._coalesced
@@ -91,6 +101,7 @@ class ReadDispatcher:
                 self._coalesced.begin(wanted)
         except Exception as error:  # the client is closed, or an internal error occurred
             _set_error(wanted, error)
+            self._release_soon()
 
     # -- fallback to the general read path -------------------------------------------------------
 
@@ -108,7 +119,11 @@ class ReadDispatcher:
     ) -> None:
         task = self._loop.create_task(self._settle(waiters, before, reading, began_ns))
         self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
+        task.add_done_callback(self._task_done)
+
+    def _task_done(self, task: asyncio.Task[None]) -> None:
+        self._tasks.discard(task)
+        self._release_if_idle()
 
     async def _settle(
         self, waiters: Waiters, before: LedgerMetadata, reading: Awaitable[SegmentRead], began_ns: int

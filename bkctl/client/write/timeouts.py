@@ -31,12 +31,19 @@ class SharedTimer:
         self._interval_s = interval_s
         self._loop = asyncio.get_running_loop()
         self._callbacks: list[Callable[[], None]] = []  # for the next round
+        self._timer: asyncio.TimerHandle | None = None
 
     def join(self, callback: Callable[[], None]) -> None:
         """Call `callback` once, within one interval."""
         if not self._callbacks:
-            self._loop.call_later(self._interval_s, self._begin)
+            self._timer = self._loop.call_later(self._interval_s, self._begin)
         self._callbacks.append(callback)
+
+    def stop(self) -> None:
+        """Drop the next round, after all writers have ended."""
+        self._callbacks.clear()
+        if self._timer is not None:
+            self._timer.cancel()
 
     def _begin(self) -> None:
         callbacks, self._callbacks = self._callbacks, []
