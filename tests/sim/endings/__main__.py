@@ -19,6 +19,7 @@ def main() -> bool:
     parser.add_argument("--replay", type=Case.parse, metavar="SUBJECT:ENDING:POINT[:LOSS:REQUEST]")
     parser.add_argument("--sample", type=int, metavar="N", help="try N points of each ending instead of all")
     parser.add_argument("--seed", type=int, default=0, help="the seed of the sample")
+    parser.add_argument("--exhaustive", action="store_true", help="try every loss at every iteration")
     options, world = parser.parse_args(), VirtualWorld()
     if options.replay:
         logging.basicConfig(level=logging.INFO)
@@ -27,7 +28,7 @@ def main() -> bool:
         return bool(result.problems)
     failed = False
     for subject in options.subjects:
-        results = every_case(world, subject)
+        results = every_case(world, subject, exhaustive=options.exhaustive)
         if options.sample:
             results = sample(world, subject, options.seed, endings_of(world, subject) * options.sample)
         count, problems = summarize(results)

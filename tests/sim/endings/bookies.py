@@ -84,7 +84,7 @@ class Connection(asyncio.Transport):
         return v2.BatchReadResponse(_code(found).rc, *ids, request.request_id, records).encode()
 
     def _serve_v3(self, request: pb.Request) -> bytes:
-        if v3.is_identity_request(request):
+        if v3.is_identity_request(request) or request.HasField("getBookieInfoRequest"):
             return v3.encode_response(request, ResultCode.EOK)
         if request.HasField("writeLacRequest"):
             self._bookie.explicit_lacs[request.writeLacRequest.ledgerId] = request.writeLacRequest.body

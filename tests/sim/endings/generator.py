@@ -9,26 +9,48 @@ from tests.sim.endings.subjects import SUBJECTS
 from tests.sim.endings.world import World
 
 
-def every_case(world: World, subject: str) -> Iterator[Result]:
-    """Run each ending at each point, alone and with each loss that can overlap it.
+def every_case(world: World, subject: str, *, exhaustive: bool = False) -> Iterator[Result]:
+    """Run each ending at each suspension point, alone and with the losses that can overlap it.
 
     A loss hits a request that is in flight at the ending or follows it, or the ending comes while the
-    connection is broken. Points share their losses if they lead to the same requests.
+    connection is broken. An ending meets each loss only at the first point that leads to it. `exhaustive`
+    instead tries every loss at every iteration of the event loop, which takes hours.
     """
     yield (plain := run_case(world, Case(subject)))
+    tried: set[object] = set()
+
+    def is_new(key: object) -> bool:
+        was_tried = key in tried
+        tried.add(key)
+        return exhaustive or not was_tried
+
     for ending in endings_of(world, subject):
-        tried = set()
         for case in _at_each_point(plain, ending):
-            yield (ended := run_case(world, case))
-            requests = tuple((request.operation, request.path) for request in ended.requests)
-            for lossy in _with_each_loss(world, ended):
-                key = requests, lossy.loss, lossy.request, lossy.request < ended.points[-1].sent_requests
-                if key not in tried:
-                    tried.add(key)
-                    yield run_case(world, lossy)
+            if exhaustive or _is_suspension(plain, case.point):
+                yield (ended := run_case(world, case))
+                for lossy in _with_each_loss(world, ended):
+                    if is_new(_kind_of_loss(lossy, ended)):
+                        yield run_case(world, lossy)
     for case in _with_each_loss(world, plain):
-        yield (lossy := run_case(world, case))
-        yield from (run_case(world, each) for each in _while_disconnected(world, lossy))
+        yield (broken := run_case(world, case))
+        if exhaustive or (case.loss is Loss.RESPONSE and is_new(_kind_of_loss(case, plain))):
+            yield from (run_case(world, each) for each in _while_disconnected(world, broken))
+
+
+def _is_suspension(result: Result, number: int) -> bool:
+    """Return whether all tasks wait at a point, or the program is about to continue from an `await`."""
+    point, *following = result.points[number : number + 2]
+    return point.is_idle or not following or following[0].place != point.place
+
+
+def _kind_of_loss(case: Case, result: Result) -> object:
+    """Distinguish every write, and whether it precedes the ending. Reads differ only by their parent node."""
+    request = result.requests[case.request]
+    if not request.writes:
+        return case.ending, case.loss, case.loss is Loss.RESPONSE and request.path.rpartition("/")[0]
+    occurrence = result.requests[: case.request].count(request)
+    precedes = case.loss is not Loss.SESSION and case.request < result.points[-1].sent_requests
+    return case.ending, case.loss, request.operation, request.path, occurrence, precedes
 
 
 def sample(world: World, subject: str, seed: int, endings: list[Ending]) -> Iterator[Result]:

@@ -32,6 +32,11 @@ class ObservedLoop(asyncio.SelectorEventLoop):
             self.at_point()
         super()._run_once()
 
+    @property
+    def is_idle(self) -> bool:
+        """Whether all tasks wait for a response or a timer."""
+        return not self._ready
+
     def default_exception_handler(self, context: dict[str, Any]) -> None:
         self.errors.append(f"{context['message']}: {context.get('exception')!r}")
 

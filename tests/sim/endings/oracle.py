@@ -3,6 +3,7 @@
 from bkctl.errors import BkctlError
 from bkctl.streams import LogNamespace
 from tests.sim.endings.subjects import STREAM, Subject
+from tests.sim.endings.world import NAMESPACE
 
 
 async def check_cluster(subject: Subject, *, store_was_available: bool) -> list[str]:
@@ -11,7 +12,7 @@ async def check_cluster(subject: Subject, *, store_was_available: bool) -> list[
     Without the store, a writer can neither record nor delete a ledger that it has just created.
     """
     problems = [f"{payload} is pending" for payload, outcome in subject.writes.items() if not outcome.done()]
-    async with await LogNamespace.open(subject.world.uri) as logs:
+    async with await LogNamespace.open(subject.world.uri, NAMESPACE) as logs:
         try:
             if subject.ledger_id is not None:
                 problems += await _check_ledger(subject, logs)

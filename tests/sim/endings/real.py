@@ -12,7 +12,7 @@ from bkctl.streams import LogNamespace
 from tests.sim.endings.cases import Loss, Request
 from tests.sim.endings.loops import RealLoop
 from tests.sim.endings.subjects import STREAM
-from tests.sim.endings.world import World
+from tests.sim.endings.world import NAMESPACE, World
 from tests.support import zookeeper_proxy
 from tests.support.open_files import open_files
 from tests.support.polling import ConditionTimeoutError, eventually
@@ -20,14 +20,14 @@ from tests.support.zookeeper_server import ZooKeeperServer
 
 
 class RealWorld(World):
-    """The cluster at `/ledgers` of a server that has no other clients. It works inside `proxied`."""
+    """The cluster at `/endings`. It works inside `proxied`."""
 
     is_virtual = False
 
     def __init__(self, server: ZooKeeperServer) -> None:
         super().__init__()
         self._server = server
-        self.uri = f"zk://{server.hosts}/ledgers"
+        self.uri = f"zk://{server.hosts}/endings"
 
     @contextmanager
     def proxied(self) -> Iterator[None]:
@@ -36,7 +36,7 @@ class RealWorld(World):
             listener = runner.run(
                 asyncio.start_server(_Proxy(self._server.hosts, self).serve, "127.0.0.1", 0)
             )
-            self.lossy_uri = f"zk://127.0.0.1:{listener.sockets[0].getsockname()[1]}/ledgers"
+            self.lossy_uri = f"zk://127.0.0.1:{listener.sockets[0].getsockname()[1]}/endings"
             loop = runner.get_loop()
             thread = threading.Thread(target=loop.run_forever, name="proxy")
             thread.start()
@@ -57,7 +57,7 @@ class RealWorld(World):
         yield
 
     async def _delete_all(self) -> None:
-        async with await LogNamespace.open(self.uri, bind=True) as logs:
+        async with await LogNamespace.open(self.uri, NAMESPACE, bind=True) as logs:
             with suppress(NotFoundError):
                 await logs.delete(STREAM)
             for ledger_id in [
@@ -70,7 +70,7 @@ class RealWorld(World):
 
     def ephemeral_nodes(self) -> list[str]:
         dump = eventually(lambda: self._server.command("dump"), "ZooKeeper's dump")
-        return [path for path in re.findall(r"(?m)^\t(/.*)", dump) if path not in self._earlier_nodes]
+        return [path for path in re.findall(r"(?m)^\t(/endings.*)", dump) if path not in self._earlier_nodes]
 
     def process_resources(self) -> Counter[str]:
         threads = [f"thread {thread.name}" for thread in threading.enumerate()]

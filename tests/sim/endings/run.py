@@ -13,6 +13,7 @@ from collections import Counter
 from collections.abc import Awaitable, Iterator
 from contextlib import AsyncExitStack, contextmanager, suppress
 from dataclasses import dataclass, field
+from itertools import count
 from typing import Any, NamedTuple
 
 from bkctl.client.settings import ClientSettings
@@ -25,8 +26,9 @@ from tests.sim.endings.subjects import SUBJECTS
 from tests.sim.endings.virtual import OUTAGE_S
 from tests.sim.endings.world import World
 
-LIMIT_S = 15.0
+LIMIT_S = 4 * ClientSettings().add_timeout_ms / 1000  # as the manual promises
 OUTAGE_LIMIT_S = LIMIT_S + ClientSettings().open_timeout_ms / 1000
+_COLLECTIONS = 0, 12, 14  # the polls that collect each generation, which is expensive for the oldest
 _HANG_S = 3 * OUTAGE_S
 
 _WHILE_OPENING = {
@@ -37,6 +39,7 @@ _WHILE_OPENING = {
     Ending.LOOP_END,
 }
 _WHILE_CLOSING = _WHILE_OPENING | {Ending.CLOSE, Ending.ABANDON, Ending.FAILED_WRITE, Ending.TAKEOVER}
+_AWAITING_CLOSE = Ending.CLOSE, Ending.EXCEPTION, Ending.FAILED_WRITE, Ending.TAKEOVER
 _WHILE_IN_USE = set(Ending) - {Ending.NONE}
 
 
@@ -50,7 +53,8 @@ class Point(NamedTuple):
     endings: set[Ending]
     first_open_request: int
     sent_requests: int
-    place: str
+    place: str  # of the program's task
+    is_idle: bool
 
 
 @dataclass
@@ -170,6 +174,7 @@ class _Run:
             await self._subject.use(self._handle)
         except BkctlError:
             if self._ended_by(Ending.FAILED_WRITE, Ending.TAKEOVER):
+                self._interrupted_s = self._loop.time()  # only now has the writer failed
                 exits.pop_all()
             raise
         except asyncio.CancelledError:  # these endings interrupt the block as `asyncio.timeout` would
@@ -195,7 +200,8 @@ class _Run:
         first = points[-1].first_open_request if points else 0
         while first < len(requests) and not requests[first].in_flight:
             first += 1
-        points.append(Point(self._possible, first, len(requests), " > ".join(await_chain(self._tasks[0]))))
+        place = " > ".join(await_chain(self._tasks[0]))
+        points.append(Point(self._possible, first, len(requests), place, self._loop.is_idle))
         if len(points) > self._case.point and self._case.ending in self._possible:
             self._result.interrupted, self._interrupted_s = True, self._loop.time()
             self._interrupt()
@@ -243,7 +249,8 @@ class _Run:
     def _check_time(self) -> None:
         if self._world.is_virtual and self._interrupted_s is not None:
             took_s = self._loop.time() - self._interrupted_s
-            if took_s > (OUTAGE_LIMIT_S if self._has_outage else LIMIT_S):
+            waits_for_store = self._has_outage and self._ended_by(*_AWAITING_CLOSE)
+            if took_s > (OUTAGE_LIMIT_S if waits_for_store else LIMIT_S + 1):
                 self._problems.append(f"the ending takes {took_s:.0f} s")
 
     def _resources(self) -> Counter[str]:
@@ -260,10 +267,10 @@ class _Run:
         if self._subject.peer is not None:
             await self._subject.peer.close()
         waited_s, pause_s = 0.0, 0.05
-        while True:
-            if self._ended_by(Ending.DROP):
-                gc.collect(0)
+        for attempt in count():
             await asyncio.sleep(pause_s)
+            if self._ended_by(Ending.DROP) and attempt in _COLLECTIONS:
+                gc.collect(_COLLECTIONS.index(attempt))
             waited_s, pause_s = waited_s + pause_s, min(2 * pause_s, 1 + waited_s / 8)
             leaks = self._resources() - before
             leaks.update(

@@ -9,12 +9,12 @@ from typing import Any
 from bkctl.client import BookKeeper
 from bkctl.streams import LogNamespace, WriterOptions
 from tests.sim.endings.cases import Ending
-from tests.sim.endings.world import World
+from tests.sim.endings.world import NAMESPACE, World
 
 STREAM = "orders"
 _OF_WRITERS = frozenset(Ending)
 _OF_READERS = _OF_WRITERS - {Ending.ABANDON, Ending.FAILED_WRITE, Ending.TAKEOVER}
-_OF_OWNERS = _OF_READERS - {Ending.CLOSE_OWNER, Ending.DROP}
+_OF_OWNERS = _OF_READERS - {Ending.CLOSE_OWNER}
 
 
 class Subject(abc.ABC):
@@ -29,6 +29,7 @@ class Subject(abc.ABC):
     endings = _OF_WRITERS
     has_stream = True
     has_owner = True
+    fails_bookies = False  # which only the virtual world can do
 
     def __init__(self, world: World) -> None:
         self.world = world
@@ -39,7 +40,8 @@ class Subject(abc.ABC):
         self.writes: dict[bytes, asyncio.Future[Any]] = {}
 
     async def connect(self) -> Any:
-        return await (LogNamespace.open if self.has_stream else BookKeeper.connect)(self.world.lossy_uri)
+        uri = self.world.lossy_uri
+        return await (LogNamespace.open(uri, NAMESPACE) if self.has_stream else BookKeeper.connect(uri))
 
     async def start_owner(self, exits: AsyncExitStack) -> None:
         """Open the owner, and let it start the watches that it keeps for all its handles."""
@@ -49,7 +51,7 @@ class Subject(abc.ABC):
 
     async def start_peer(self, exits: AsyncExitStack) -> None:
         if self.peer is None:
-            self.peer = await exits.enter_async_context(await LogNamespace.open(self.world.uri))
+            self.peer = await exits.enter_async_context(await LogNamespace.open(self.world.uri, NAMESPACE))
 
     async def prepare(self, exits: AsyncExitStack) -> None:  # noqa: B027 most programs need nothing
         """Write what the program expects to find."""
@@ -147,6 +149,22 @@ class RollingWriter(Subject):
         return await self.owner.writer(STREAM, options=WriterOptions(segment_bytes=1, retention_hours=1))
 
 
+class ContinuingWriter(Subject):
+    """Continues after all bookies have rejected an add."""
+
+    endings = _OF_WRITERS - {Ending.FAILED_WRITE}
+    fails_bookies = True
+
+    async def open(self) -> Any:
+        return await self.owner.writer(STREAM, options=WriterOptions(max_outage_ms=math.inf))
+
+    async def use(self, writer: Any) -> None:
+        await self.write(writer)
+        self.world.reject_adds(True)
+        asyncio.get_running_loop().call_later(0.01, self.world.reject_adds, False)
+        await self.write(writer, 2)
+
+
 class _BesideLeader(Subject):
     """Starts with an open segment, which the peer writes."""
 
@@ -220,6 +238,7 @@ SUBJECTS: dict[str, type[Subject]] = {
     "client": Client,
     "stream_writer": StreamWriter,
     "rolling_writer": RollingWriter,
+    "continuing_writer": ContinuingWriter,
     "standby": Standby,
     "stream_reader": StreamReader,
     "stream_follower": StreamFollower,

@@ -19,7 +19,7 @@ from bkctl.streams.binding import bind_namespace
 from tests.sim.endings.bookies import LATENCY_S, Connection
 from tests.sim.endings.cases import Loss, Request
 from tests.sim.endings.loops import VirtualLoop
-from tests.sim.endings.world import World
+from tests.sim.endings.world import NAMESPACE, World
 from tests.support.embedded_bookie import metadata_store
 from tests.support.virtual_time import run_instantly
 from tests.unit.client.fake_cluster import FakeBookie
@@ -75,7 +75,7 @@ def _empty_store() -> bytes:
         metadata = await metadata_store(store)
         for port in _PORTS:
             await metadata.tree.create(f"/ledgers/available/127.0.0.1:{port}")
-        await bind_namespace(metadata.tree, service_uri.parse(VirtualWorld.uri), "/logs")
+        await bind_namespace(metadata.tree, service_uri.parse(VirtualWorld.uri), NAMESPACE)
         await metadata.close()
 
     store = MemoryStore()

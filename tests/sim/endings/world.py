@@ -7,6 +7,8 @@ from contextlib import AbstractContextManager
 from tests.sim.endings.cases import Case, Loss, Request
 from tests.sim.endings.loops import ObservedLoop
 
+NAMESPACE = "/endings-logs"
+
 
 class World(abc.ABC):
     """A cluster with three bookies.

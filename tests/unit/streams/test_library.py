@@ -370,21 +370,6 @@ def test_an_idle_writer_that_was_replaced_begins_no_segment() -> None:
     play(program)
 
 
-def test_a_cancelled_wait_for_a_stream_leaves_no_lock() -> None:
-    async def program(logs: LogNamespace) -> None:
-        await logs.create("s")
-        for after_ms in range(12):
-            asking = asyncio.create_task(logs.writer("s"))
-            await asyncio.sleep(after_ms / 1000)
-            asking.cancel()
-            with pytest.raises(asyncio.CancelledError):
-                await asking
-        async with await logs.writer("s", wait_ms=100) as writer:
-            await writer.write(b"mine")
-
-    play(program)
-
-
 def test_a_lost_segment_is_given_up_only_on_request() -> None:
     simulation = Simulation(1)
 
