@@ -317,7 +317,7 @@ class BookKeeper:
         *,
         deferred_sync: bool,
     ) -> W:
-        self.require_usable()
+        self._require_open()
         self._require_writable()
         wanted_id = None if ledger_id is None else LedgerId(ledger_id)
         versioning: AbstractContextManager[None] = nullcontext()
@@ -346,7 +346,7 @@ class BookKeeper:
             )
         if stored.value.state is not MetadataState.OPEN:  # a retry found the ledger after a recovery
             raise LedgerFencedError(f"ledger {created} was fenced while it was being created")
-        self.require_usable()
+        self._require_open()
         writer = kind(
             created,
             stored,
@@ -396,7 +396,7 @@ class BookKeeper:
         try:
             return await self.metadata.ledgers.retry_policy(self.settings.store_patience_ms).call(operation)
         except STORE_UNAVAILABLE:
-            self.require_usable()
+            self._require_open()
             raise
 
     # -- opening ---------------------------------------------------------------------------------
@@ -483,7 +483,7 @@ class BookKeeper:
     def _reader(
         self, ledger_id: LedgerId, metadata: Versioned[LedgerMetadata], digester: Digester
     ) -> LedgerReader:
-        self.require_usable()
+        self._require_open()
         reader = LedgerReader(ledger_id, metadata, digester, counters=self.counters, **self._shared)
         reader._client = self
         self._readers.add(reader)
@@ -493,7 +493,7 @@ class BookKeeper:
         self, ledger_id: LedgerId, password: bytes | None
     ) -> tuple[Versioned[LedgerMetadata], Digester]:
         """Read a ledger's metadata and check `password`. If it is None, use the stored password."""
-        self.require_usable()
+        self._require_open()
         metadata = await self._retry_store(partial(self.metadata.ledgers.read, ledger_id))
         stored = metadata.value.password
         if stored is not None and password is not None and password != stored:
@@ -578,7 +578,7 @@ class BookKeeper:
             self._require_writable()
         while (running := self._recoveries.get(ledger_id)) is not None:
             await asyncio.wait([running])
-        self.require_usable()
+        self._require_open()
         run = RecoveryRun(ledger_id, digester, fence_only=fence_only, on_progress=on_progress, **self._shared)
         task = asyncio.create_task(run.run(metadata), name=f"recover ledger {ledger_id}")
         self._recoveries[ledger_id] = task
@@ -613,20 +613,14 @@ class BookKeeper:
             NoSuchLedgerOnMetadataServerError: The ledger does not exist.
         """
         ledger_id = LedgerId(ledger_id)
-        self.require_usable()
+        self._require_open()
         self._require_writable()
         await self._retry_store(partial(self.metadata.ledgers.read, ledger_id))
         await self.metadata.ledgers.delete(ledger_id, timeout_ms=self.settings.store_patience_ms)
 
     # -- closing ---------------------------------------------------------------------------------
 
-    def require_usable(self) -> None:
-        """Check that the caller can use this client.
-
-        Raises:
-            ClientClosedError: The client is closed, or its event loop has ended.
-            IllegalOperationError: The client belongs to another event loop.
-        """
+    def _require_open(self) -> None:
         self._require_own_loop()
         if self._ending.started:
             raise ClientClosedError("the client is closed")

@@ -218,6 +218,7 @@ class LogNamespace:
             BadInputError: The name is invalid.
             RefusedError: The namespace is federated, so only DistributedLog may create streams in it.
         """
+        self.client._require_own_loop()
         self.store.require_writable()
         if self.binding.federated and not await self.store.exists(name):
             raise RefusedError(
@@ -238,6 +239,7 @@ class LogNamespace:
         Raises:
             NotFoundError: The directory does not exist.
         """
+        self.client._require_own_loop()
         if directory := directory.strip("/"):
             log_binding.check_name(directory)
         return sorted([name async for names in self.store.streams(directory) for name in names])
@@ -252,6 +254,7 @@ class LogNamespace:
             NotFoundError: The stream does not exist.
             ConflictError: The stream has a writer.
         """
+        self.client._require_own_loop()
         self.store.require_writable()
         await self._await_ending_writers(name)
         lock = WriterLock(self.store, name, client_id(), self._limit_s)
@@ -319,6 +322,7 @@ class LogNamespace:
             NotEnoughBookiesError: With `take_over`, too few bookies are available for a new ledger.
             BookKeeperError: The ledger of an open segment could not be recovered.
         """
+        self.client._require_own_loop()
         self.store.require_writable()
         shape = shape or self._shape
         sizes = requested_replication(shape)
@@ -394,6 +398,7 @@ class LogNamespace:
             NotFoundError: The stream does not exist.
             BadInputError: `start` or `subscriber_id` is invalid.
         """
+        self.client._require_own_loop()
         if not await self.store.exists(name):
             raise no_stream_error(name)
         position = None if subscriber_id is None else await self.upkeep(name).resume_position(subscriber_id)

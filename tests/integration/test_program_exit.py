@@ -1,5 +1,7 @@
-"""The library works while a program exits, and never keeps it from exiting."""
+"""The library works while a program exits, ends what is left open, and never keeps it from exiting."""
 
+import os
+import signal
 import subprocess
 import sys
 import textwrap
@@ -7,6 +9,8 @@ from collections.abc import Iterator
 
 import pytest
 
+from bkctl.client import BlockingBookKeeper
+from bkctl.streams import BlockingLogNamespace
 from tests.support.cluster import Cluster
 
 pytestmark = pytest.mark.fault("F77")
@@ -61,14 +65,23 @@ def refuse_threads():
 
 
 @pytest.fixture(scope="module")
-def uri(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
+def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     directory = tmp_path_factory.mktemp("exit")
     with Cluster(directory, 1) as cluster:
-        yield cluster.uri
+        yield cluster
+
+
+@pytest.fixture
+def uri(cluster: Cluster) -> str:
+    return cluster.uri
+
+
+def _command(uri: str, program: str) -> list[str]:
+    return [sys.executable, "-c", _PROLOGUE + program, uri]
 
 
 def _run(uri: str, program: str) -> None:
-    command = [sys.executable, "-c", _PROLOGUE + textwrap.dedent(program), uri]
+    command = _command(uri, textwrap.dedent(program))
     result = subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
     assert (result.returncode, result.stdout, result.stderr) == (0, "done\n", "")
 
@@ -98,3 +111,133 @@ def test_a_program_exits_with_handles_in_an_unfinished_generator(uri: str) -> No
     print(next(sys.unfinished))
     """
     _run(uri, program)
+
+
+# Nothing but the end of a writer makes these entries and records visible.
+_WRITERS = """
+import asyncio, gc, multiprocessing, os, signal, time
+from bkctl.client import BlockingBookKeeper, BookKeeper
+from bkctl.streams import BlockingLogNamespace, LedgerShape, LogNamespace, WriterOptions
+LOGS, LATE = dict(bind=True, shape=LedgerShape(1, 1, 1)), WriterOptions(visible_after_ms=3_600_000)
+PATIENT = dict(add_timeout_ms=600_000, read_timeout_ms=600_000)
+signal.signal(signal.SIGINT, signal.default_int_handler)
+signal.signal(signal.SIGTERM, lambda *_: sys.exit(0))
+
+def write():
+    bk, logs = BlockingBookKeeper(URI, **PATIENT), BlockingLogNamespace(URI, **LOGS, **PATIENT)
+    ledger = bk.create_ledger(**ONE)
+    writer = logs.writer(f"stream-{ledger.ledger_id}", options=LATE)
+    ledger.append_many([b"entry"] * 10), writer.write_many([b"record"] * 10)
+    print(ledger.ledger_id, flush=True)
+    return bk, logs, ledger, writer
+
+async def write_async():
+    bk, logs = await BookKeeper.connect(URI, **PATIENT), await LogNamespace.open(URI, **LOGS, **PATIENT)
+    ledger = await bk.create_ledger(**ONE)
+    writer = await logs.writer(f"stream-{ledger.ledger_id}", options=LATE)
+    await ledger.append_many([b"entry"] * 10), await writer.append_many([b"record"] * 10)
+    print(ledger.ledger_id, flush=True)
+    return bk, logs, ledger, writer
+
+def until_signal(number, before=lambda writer: None):
+    bk, logs, ledger, writer = write()
+    with bk, logs, ledger, writer:
+        before(writer)
+        signal.raise_signal(number)
+
+async def until_signal_async(number, before=lambda writer: None):
+    bk, logs, ledger, writer = await write_async()
+    async with bk, logs, ledger, writer:
+        before(writer)
+        asyncio.get_running_loop().call_soon(signal.raise_signal, number)
+        await asyncio.Event().wait()
+"""
+_ENDS = {
+    "open blocking handles": "kept = write(); atexit.register(refuse_threads)",
+    "blocking handles dropped at the exit": "write()",
+    "signal in a blocking with": "until_signal(signal.SIGTERM)",
+    "signal in an async with": "asyncio.run(until_signal_async(signal.SIGTERM))",
+    "loop that is never closed": "kept = asyncio.new_event_loop().run_until_complete(write_async())",
+    "multiprocessing worker": "multiprocessing.get_context('fork').Process(target=write).start()",
+    "second asyncio.run": """
+        from bkctl.errors import ClientClosedError
+        bk, logs, *writers = asyncio.run(write_async())
+        for call in bk.create_ledger(), logs.writer("other"), logs.reader("other"):
+            try:
+                sys.exit(f"succeeded: {asyncio.run(call)}")
+            except ClientClosedError as error:
+                assert "another event loop" in str(error), error
+        asyncio.run(bk.close()), asyncio.run(logs.close())
+        os._exit(0)
+    """,
+    "forgotten blocking handles": """
+        descriptors = len(os.listdir("/dev/fd"))
+        write(), gc.collect()
+        while threading.active_count() > 1 or len(os.listdir("/dev/fd")) > descriptors:
+            time.sleep(0.01)
+        os._exit(0)
+    """,
+    "forgotten async client": """
+        async def main():
+            logs, ledger = (await write_async())[1:3]
+            await logs.close()
+            assert not ledger.closed  # a handle keeps its client open
+            del ledger
+            while threading.active_count() > 1:
+                await asyncio.sleep(0.01)
+            os._exit(0)
+        asyncio.run(main())
+    """,
+    "forked child exits first": """
+        import warnings
+        warnings.simplefilter("ignore", DeprecationWarning)
+        bk, logs, ledger, writer = write()
+        with bk, logs, ledger, writer:
+            if os.fork() == 0:
+                sys.exit(0)
+            assert os.wait()[1] == 0
+            reader = bk.open_ledger_no_recovery(ledger.ledger_id)
+            assert (reader.closed, reader.last_add_confirmed) == (False, -1)
+            assert not list(logs.reader(writer.name))
+    """,
+}
+
+
+@pytest.mark.parametrize("end", _ENDS)
+def test_acknowledged_data_is_visible_after_the_exit(uri: str, end: str) -> None:
+    command = _command(uri, _WRITERS + textwrap.dedent(_ENDS[end]))
+    result = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
+    assert (result.returncode, result.stderr) == (0, "")
+    ledger_id = int(result.stdout)
+    with BlockingBookKeeper(uri) as client, BlockingLogNamespace(uri) as logs:
+        assert client.open_ledger_no_recovery(ledger_id).last_add_confirmed == 9
+        assert len(list(logs.reader(f"stream-{ledger_id}"))) == 10
+
+
+def test_a_handler_that_precedes_the_import_can_use_a_client(uri: str) -> None:
+    _run(uri, "atexit.register(lambda: use_blocking(clients)); clients = connect()")
+
+
+@pytest.mark.parametrize(
+    "call", ["until_signal(signal.SIGINT, hang)", "asyncio.run(until_signal_async(signal.SIGINT, hang))"]
+)
+def test_a_second_interrupt_ends_a_program_whose_bookie_hangs(cluster: Cluster, call: str) -> None:
+    program = f"""
+    def interrupt_the_end(writer):
+        while not writer.closed:
+            time.sleep(0.01)
+        signal.pthread_kill(threading.main_thread().ident, signal.SIGINT)
+
+    def hang(writer):
+        os.kill({cluster[0].process.pid}, signal.SIGSTOP)
+        threading.Thread(target=interrupt_the_end, args=[writer], daemon=True).start()
+
+    {call}
+    """
+    command = _command(cluster.uri, _WRITERS + textwrap.dedent(program))
+    try:
+        result = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
+    finally:
+        os.kill(cluster[0].process.pid, signal.SIGCONT)
+    assert result.returncode == -signal.SIGINT, result.stderr
+    assert "did not end cleanly" in result.stderr

@@ -1,0 +1,92 @@
+"""An end runs once and to completion, within its time limits."""
+
+import asyncio
+import random
+from functools import partial
+
+import pytest
+
+from bkctl.errors import ClientClosedError, WriteError
+from bkctl.runtime.ending import Ending, at_exit, twin, when_dropped
+
+LIMIT_S = 10
+
+
+async def _step(seen: list[object], name: object, duration_s: float = 0, *, fails: bool = False) -> None:
+    seen.append(name)
+    await asyncio.sleep(duration_s)
+    if fails:
+        raise WriteError("failed")
+
+
+@pytest.mark.instant
+async def test_every_step_runs_once_and_in_time_whatever_the_callers_do() -> None:
+    loop = asyncio.get_running_loop()
+    for seed in range(30):
+        rng, seen, ending, started_s = random.Random(seed), [], Ending("it", LIMIT_S), loop.time()
+        finish, *steps = [
+            partial(_step, seen, n, rng.choice([0, 1, 1000]), fails=rng.random() < 0.3) for n in range(4)
+        ]
+        callers = [asyncio.create_task(ending.run(*steps, finish=finish)) for _ in range(2)]
+        await asyncio.sleep(rng.uniform(0.1, 3))
+        for action in rng.choice([[ending.hurry], [ending.interrupt], [each.cancel for each in callers]]):
+            action()
+        await asyncio.sleep(started_s + 4 * LIMIT_S + 4 - loop.time())
+        assert (ending.done, seen) == (True, [0, 1, 2, 3]), seed
+        for outcome in await asyncio.gather(*callers, return_exceptions=True):
+            assert outcome is ending.error or isinstance(outcome, asyncio.CancelledError), seed
+
+
+@pytest.mark.instant
+async def test_an_awaited_finish_is_limited_only_after_hurry() -> None:
+    finish = partial(asyncio.sleep, 5 * LIMIT_S)
+    await Ending("it", LIMIT_S).run(finish=finish)
+    hurried = Ending("it", LIMIT_S)
+    hurried.hurry()
+    with pytest.raises(ClientClosedError, match="before its close had finished"):
+        await hurried.run(finish=finish)
+
+
+@pytest.mark.parametrize("iterations", range(8))
+def test_the_shutdown_of_the_loop_lets_every_step_complete(iterations: int) -> None:
+    completed = []
+
+    async def step(name: str) -> None:
+        await asyncio.sleep(0)
+        completed.append(name)
+
+    async def main() -> None:
+        at_exit(partial(step, "client"))
+        at_exit(partial(step, "withdrawn"))()
+        at_exit(partial(step, "namespace"))
+        Ending("it", None).start(partial(step, "first"), partial(step, "second"))
+        for _ in range(iterations):
+            await asyncio.sleep(0)
+
+    asyncio.run(main())
+    assert completed == ["first", "second", "namespace", "client"]
+
+
+def test_a_step_that_meets_system_exit_is_repeated() -> None:
+    attempts = []
+
+    async def step() -> None:
+        attempts.append(len(attempts))
+        if len(attempts) == 1:
+            raise SystemExit(3)
+
+    with pytest.raises(SystemExit):
+        asyncio.run(Ending("it", None).run(step))
+    assert attempts == [0, 1]
+
+
+async def test_a_twin_shares_the_state_but_not_the_lifetime() -> None:
+    inner = asyncio.Event()
+    handle = twin(inner)
+    handle.set()
+    when_dropped(handle, inner.clear)
+    await asyncio.sleep(0)
+    assert inner.is_set()
+    del handle
+    await asyncio.sleep(0)
+    assert not inner.is_set()
