@@ -358,6 +358,10 @@ class BookKeeper:
             counters=self.counters,
             **self._shared,
         )
+        return self._adopt(writer)
+
+    def _adopt(self, writer: W) -> W:
+        """Let the writer end with this client, and return its handle for the program."""
         self._writers.add(writer)
         return writer._handle_for(self)
 

@@ -13,7 +13,6 @@ from functools import partial
 from itertools import groupby
 from types import TracebackType
 from typing import Any, NamedTuple, Self, cast
-from weakref import WeakMethod
 
 from bkctl.client.arguments import INT, NON_NEGATIVE_INT, WAIT, whole_limit
 from bkctl.client.ensemble.bookie_watcher import BookieWatcher
@@ -45,13 +44,13 @@ from bkctl.formats.entry_set import EntrySet
 from bkctl.formats.ledger_identity import IMPORTING_KEY
 from bkctl.formats.loss_record import KEY as LOSS_RECORD_KEY
 from bkctl.formats.loss_record import LossRecord
-from bkctl.metadata.ledgers import LedgerListener, LedgerManager
+from bkctl.metadata.ledgers import LedgerManager
 from bkctl.quorum.lac import NEGATIVE, Coverage, LacCoverage, lac_of_response
 from bkctl.quorum.reads import Entry, SegmentRead, changed_ensemble, entry_ids_between
 from bkctl.quorum.schedule import RoundRobinSchedule
 from bkctl.quorum.spans import Extent, ReadLimits
 from bkctl.runtime import running_time
-from bkctl.runtime.ending import when_dropped
+from bkctl.runtime.ending import twin, when_dropped
 from bkctl.runtime.tasks import ConcurrentMap
 from bkctl.types import (
     INVALID_ENTRY_ID,
@@ -169,9 +168,9 @@ class LedgerReader:
         `BookKeeper.open_ledger_no_recovery` and `tail` call this automatically.
         """
         if not self.closed and not self._stop_following:
-            listener = partial(_notify, WeakMethod(self._metadata_changed))
-            unwatch = await self._ledgers.watch(self.ledger_id, listener)
-            self._stop_following += unwatch, when_dropped(self, unwatch)
+            inner = twin(self)
+            unwatch = await self._ledgers.watch(self.ledger_id, inner._metadata_changed)
+            self._stop_following += unwatch, when_dropped(self, inner._stop)
             if self._stopped:
                 self._unfollow()
 
@@ -260,8 +259,9 @@ class LedgerReader:
         first, last = _checked_range(first, last)
         if first == last and not self._stopped:
             if self._dispatcher is None:
+                inner = twin(self)
                 self._dispatcher = ReadDispatcher(
-                    self.metadata, self._segments, self._advance, self._finish_read, self._meter
+                    self.metadata, self._segments, inner._advance, inner._finish_read, self._meter
                 )
             return [await self._dispatcher.read(first)]
         if last - first < self._batch_entries and self._batch_end(first, last) == last:
@@ -707,6 +707,9 @@ class LedgerReader:
 
         The ledger is not affected, and `read` continues to work.
         """
+        self._stop()
+
+    def _stop(self) -> None:
         self._stopped = True
         self._unfollow()
         self._wake_polls()
@@ -738,11 +741,6 @@ def _read_failure(ledger_id: LedgerId, error: BookKeeperError | None) -> BookKee
     if isinstance(error, ClientClosedError | RequestTimeoutError | UnauthorizedAccessError):
         return error
     return ReadError(f"ledger {ledger_id}: too few bookies reported its last add confirmed: {error}")
-
-
-def _notify(listener: WeakMethod[LedgerListener], metadata: Versioned[LedgerMetadata] | None) -> None:
-    if (alive := listener()) is not None:
-        alive(metadata)
 
 
 def reject_unfinished_import(ledger_id: LedgerId, metadata: LedgerMetadata) -> None:

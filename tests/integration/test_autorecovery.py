@@ -17,6 +17,7 @@ from tests.support.bookie_process import BookieProcess, bkctl
 from tests.support.certificates import authority
 from tests.support.cluster import Cluster
 from tests.support.polling import eventually
+from tests.support.writers import kill_writer
 
 pytestmark = pytest.mark.long
 
@@ -205,7 +206,7 @@ def test_missed_entries_are_restored_although_no_auditor_saw_the_absence(tmp_pat
                 await ledger.append_many(ENTRIES[:20])
             await closed.close()
             await unclosed.publish_last_add_confirmed()
-            await recovered.abort()
+            await kill_writer(recovered)
             await client.recover_ledger(recovered.ledger_id)
             return [str(ledger.ledger_id) for ledger in ledgers]
 

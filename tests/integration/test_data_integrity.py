@@ -19,6 +19,7 @@ from bkctl.types import BookieId, DigestType, EntryId, LedgerId
 from tests.support.bookie_process import BookieProcess, numbered
 from tests.support.cluster import Cluster
 from tests.support.polling import eventually
+from tests.support.writers import kill_writer
 
 pytestmark = pytest.mark.long
 
@@ -51,7 +52,7 @@ async def write(uri: str) -> tuple[list[LedgerId], LedgerId]:
             assert await asyncio.gather(*adds) == list(range(COUNT))
             await copied(client, ledger)
             if len(closed) == CLOSED:
-                await ledger.abort()
+                await kill_writer(ledger)
                 return closed, ledger.ledger_id
             await ledger.close()
             closed.append(ledger.ledger_id)

@@ -21,6 +21,7 @@ from tests.integration.small_disk import mounted
 from tests.support.cluster import Cluster
 from tests.support.packing import pack_entries
 from tests.support.polling import eventually
+from tests.support.writers import kill_writer
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]
 
@@ -82,7 +83,7 @@ async def abandon_ledger(cluster: Cluster, holders: str) -> None:
         ledger = await client.create_ledger(
             ensemble_size=3, write_quorum_size=3, ack_quorum_size=2, ledger_id=int(OPEN_LEDGER)
         )
-        await ledger.abort()
+        await kill_writer(ledger)
     cluster["down"].kill()
     digester = Digester(DigestType.CRC32C, b"")
     for name in holders:

@@ -18,6 +18,7 @@ from tests.support.bookie_process import bkctl
 from tests.support.cluster import Cluster
 from tests.support.polling import eventually
 from tests.support.replicas import corrupt
+from tests.support.writers import kill_writer
 
 pytestmark = pytest.mark.long
 
@@ -34,7 +35,7 @@ def write(uri: str, ensemble: int, ack: int, *, close: bool = True) -> tuple[Led
             for bookie_id in ledger.metadata.last_segment.ensemble:
                 while (await stored(client, bookie_id, ledger.ledger_id)) < len(LINES):
                     await asyncio.sleep(0.01)
-            await (ledger.close() if close else ledger.abort())
+            await (ledger.close() if close else kill_writer(ledger))
             return ledger.ledger_id, ledger.metadata.last_segment.ensemble
 
     return asyncio.run(work())

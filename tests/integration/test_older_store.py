@@ -17,6 +17,7 @@ from bkctl.types import DigestType, LedgerId, LedgerMetadata, Segment
 from tests.support.bookie_process import bkctl
 from tests.support.cluster import Cluster
 from tests.support.polling import eventually
+from tests.support.writers import kill_writer
 from tests.support.zookeeper_server import ZooKeeperServer
 
 pytestmark = pytest.mark.timeout(600)
@@ -41,7 +42,7 @@ async def write(uri: str, payloads: list[bytes], size: int) -> LedgerId:
         writer = await client.create_ledger(ensemble_size=size, write_quorum_size=size, ack_quorum_size=size)
         for payload in payloads:
             await writer.add(payload)
-        await writer.abort()
+        await kill_writer(writer)
         return writer.ledger_id
 
 

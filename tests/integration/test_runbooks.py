@@ -21,6 +21,7 @@ from tests.integration.small_disk import mounted
 from tests.support.disks import UNLIMITED, Speed
 from tests.support.manual import DOCS, ROOT, steps_of
 from tests.support.polling import eventually
+from tests.support.writers import without_final_lac
 
 ERROR, WARNING = {10}, {11}  # the exit codes of `health`
 OF_THE_MACHINE = {0, 10, 11}  # `doctor` also checks the machine's clock and limits
@@ -403,7 +404,8 @@ def exported_ledger(prod, operator):
     prod.add("b1", "b2", "b3")
     with prod.client() as client:
         prod.append(writer := client.create_ledger(ack_quorum_size=3))
-        writer.abort()
+        with without_final_lac():
+            writer.abort()
     prod.run("ledger recover 0 --yes")
     operator.run("ledger export")
     operator.run("ledger import")
@@ -432,7 +434,8 @@ def power_failure(prod, operator):
         for _ in range(3):
             prod.append(writers[0], 1)
         for writer in writers:
-            writer.abort()
+            with without_final_lac():
+                writer.abort()
     for bookie in prod.cluster:
         bookie.kill()
     # The journals lose different tails: entry 200 is left on two bookies, 201 on one, and 202 on none.

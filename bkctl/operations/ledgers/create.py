@@ -181,7 +181,7 @@ def attach_writer(
     from bkctl.client.writer import LedgerWriter
     from bkctl.formats.entry import Digester
 
-    return LedgerWriter(
+    writer = LedgerWriter(
         ledger_id,
         metadata,
         Digester.of(metadata.value),
@@ -194,6 +194,7 @@ def attach_writer(
         counters=client.counters,
         settings=client.settings,
     )
+    return client._adopt(writer)
 
 
 async def create_or_undo(create: Awaitable[T], delete: Callable[[T], Awaitable[object]]) -> T:

@@ -87,6 +87,9 @@ class SimClient:
     async def _ensemble(self, sizes: Any, *_placement: object) -> list[str]:
         return [f"bookie-{number}" for number in range(sizes.ensemble_size)]
 
+    def _require_own_loop(self) -> None:
+        assert asyncio.get_running_loop() is self._loop
+
     async def travel(self) -> None:
         arrived = self._loop.create_future()
         self._ledgers.world.after(

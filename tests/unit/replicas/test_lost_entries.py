@@ -39,6 +39,7 @@ from bkctl.runtime.timestamps import now_ms
 from bkctl.types import BookieId, DigestType, EntryId, LedgerId, LedgerMetadata, MetadataState, Segment
 from tests.support.packing import pack_entries
 from tests.support.sweeps import sweep
+from tests.support.writers import kill_writer
 from tests.unit.autorecovery.helpers import (
     evacuation_of,
     is_marked,
@@ -139,7 +140,7 @@ async def scene(
             ensemble_size=sizes[0], write_quorum_size=sizes[1], ack_quorum_size=sizes[2]
         )
         await ledger.append_many(payloads(count))
-        await (ledger.close() if closed else ledger.abort())
+        await (ledger.close() if closed else kill_writer(ledger))
         yield Scene(cluster, client, ledger.ledger_id, ledger.metadata.last_segment.ensemble)
 
 
@@ -578,7 +579,7 @@ async def test_an_evacuation_does_not_give_up_the_end_of_an_active_writer() -> N
             await writer.append(b"more")
             await asyncio.sleep(0.01)
         assert await running == {writer.ledger_id: (EvacuationOutcome.WRITTEN, "")}
-        await writer.abort()
+        await kill_writer(writer)
 
 
 async def test_a_loss_is_not_accepted_in_metadata_format_1() -> None:

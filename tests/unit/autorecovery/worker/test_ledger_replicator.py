@@ -4,6 +4,7 @@ import pytest
 
 from bkctl.autorecovery.worker.fragment_replicator import FragmentReplicator
 from bkctl.errors import DataUnknownError, ReadError
+from tests.support.writers import kill_writer
 from tests.unit.autorecovery.helpers import is_marked, lose_bookie, new_ledger_replicator, read_metadata
 from tests.unit.client.fake_cluster import FakeChannel, FakeCluster
 
@@ -37,7 +38,7 @@ async def test_a_bookie_in_limbo_delays_an_empty_ledger_only_if_that_is_open(mon
     cluster, list_entries = FakeCluster(4), FakeChannel.list_entries
     async with cluster.client() as client:
         writer = await client.create_ledger()
-        await (writer.close() if closed else writer.abort())
+        await (writer.close() if closed else kill_writer(writer))
         ledger_id, before = writer.ledger_id, await read_metadata(client, writer.ledger_id)
         in_limbo = before.last_segment.ensemble[0]
 
