@@ -14,6 +14,7 @@ import pytest
 from bkctl.client.bookkeeper import BookKeeper
 from tests.support.command_line import COMMAND, CommandLine, interrupted, said
 from tests.support.polling import eventually
+from tests.support.writers import kill_writer
 
 
 @pytest.fixture(scope="module")
@@ -123,6 +124,7 @@ def test_read_shows_what_is_not_confirmed_and_says_so(bkctl: CommandLine) -> Non
             ledger = await client.create_ledger()
             await ledger.append_many([b"0", b"1", b"2"])
             await ledger.append(b"3")  # carries the LAC of the earlier entries
+            await kill_writer(ledger)
             return str(ledger.ledger_id)
 
     ledger = asyncio.run(left_open())

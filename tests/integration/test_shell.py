@@ -11,6 +11,7 @@ import pytest
 from bkctl.client.bookkeeper import BookKeeper
 from tests.support.bookie_process import bkctl
 from tests.support.cluster import Cluster
+from tests.support.writers import kill_writer
 
 
 async def write_open(uri: str) -> None:
@@ -19,6 +20,7 @@ async def write_open(uri: str) -> None:
         ledger = await client.create_ledger(ack_quorum_size=3)
         assert ledger.ledger_id == 2
         await ledger.append_many([b"entry-%d" % i for i in range(10)])
+        await kill_writer(ledger)
 
 
 @pytest.fixture(scope="module")

@@ -335,7 +335,7 @@ def _young_segment_confirmed() -> AbstractContextManager[None]:
 
 
 def _close_does_not_linger() -> AbstractContextManager[None]:
-    return edited(LedgerWriter, "close", ("await self._await_replicas()", "pass"))
+    return edited(LedgerWriter, "_close_ledger", ("await self._await_replicas()", "pass"))
 
 
 def _replicas_never_sent() -> AbstractContextManager[None]:
