@@ -216,17 +216,32 @@ def when_dropped(
 
     `callback` must not refer to `handle`. A forked child never calls it.
     """
-    finalizer = weakref.finalize(
-        handle, _call_soon, os.getpid(), loop or asyncio.get_running_loop(), callback
-    )
-    finalizer.atexit = False
-    return finalizer.detach
+    loop, key, pid = loop or asyncio.get_running_loop(), object(), os.getpid()
+    if loop not in _watched:
+        _forget_closed_loops()
+    watched = _watched.setdefault(loop, {})
+
+    def dropped(_: object) -> None:
+        if not sys.is_finalizing() and pid == os.getpid():
+            watched.pop(key, None)
+            with suppress(RuntimeError):  # the loop is closed
+                loop.call_soon_threadsafe(callback)
+
+    watched[key] = weakref.ref(handle, dropped)
+    return partial(watched.pop, key, None)
 
 
-def _call_soon(pid: int, loop: asyncio.AbstractEventLoop, callback: Callable[[], object]) -> None:
-    if pid == os.getpid():
-        with suppress(RuntimeError):  # the loop is closed
-            loop.call_soon_threadsafe(callback)
+_watched: dict[asyncio.AbstractEventLoop, dict[object, object]] = {}
+
+
+def _forget_closed_loops() -> None:
+    for registry in (_watched, _exits):
+        for loop in registry.copy():
+            if loop.is_closed():
+                registry.pop(loop, None)
+    for ending, loop in _running.copy().items():
+        if loop.is_closed():
+            _running.pop(ending, None)
 
 
 def at_exit(close: Step) -> Callable[[], object]:
@@ -236,8 +251,7 @@ def at_exit(close: Step) -> Callable[[], object]:
     """
     loop, key = asyncio.get_running_loop(), object()
     if loop not in _exits:
-        for closed in [each for each in _exits.copy() if each.is_closed()]:
-            _exits.pop(closed, None)
+        _forget_closed_loops()
         _exits[loop] = _LoopExit(loop)
         _watch_multiprocessing_exit(os.getpid())
     closes = _exits[loop].closes

@@ -157,6 +157,7 @@ _ENDS = {
     "blocking handles dropped at the exit": "write()",
     "signal in a blocking with": "until_signal(signal.SIGTERM)",
     "signal in an async with": "asyncio.run(until_signal_async(signal.SIGTERM))",
+    "end of uvloop": "import uvloop; kept = uvloop.run(write_async()); os._exit(0)",
     "loop that is never closed": "kept = asyncio.new_event_loop().run_until_complete(write_async())",
     "multiprocessing worker": "multiprocessing.get_context('fork').Process(target=write).start()",
     "second asyncio.run": """

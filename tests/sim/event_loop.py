@@ -272,4 +272,4 @@ class SimLoop(asyncio.AbstractEventLoop):
         return True
 
     def is_closed(self) -> bool:
-        return False
+        return self.over
