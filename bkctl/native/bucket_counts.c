@@ -10,6 +10,7 @@ typedef struct {
     PyObject ob_base;
     unsigned long long count, max_ns;
     PyObject *sum_ns; /* an int, because it may exceed 64 bits */
+    unsigned long long recent_ns; /* the rest of the sum, which is cheaper to update */
     uint64_t *rows[ROWS]; /* one for each power of two, allocated on first use */
 } BucketCounts;
 
@@ -26,24 +27,53 @@ static int add_to_bucket(BucketCounts *self, unsigned bucket, long long count)
     return 0;
 }
 
+/* Return the sum of all values plus `value_ns * count`, or NULL on error. */
+static PyObject *sum_with(const BucketCounts *self, unsigned long long value_ns, size_t count)
+{
+    PyObject *value = PyLong_FromUnsignedLongLong(value_ns), *times = PyLong_FromSize_t(count);
+    PyObject *recent = PyLong_FromUnsignedLongLong(self->recent_ns);
+    PyObject *product = value && times && recent ? PyNumber_Multiply(value, times) : NULL;
+    PyObject *added = product ? PyNumber_Add(recent, product) : NULL;
+    PyObject *sum = added ? PyNumber_Add(self->sum_ns, added) : NULL;
+    Py_XDECREF(value);
+    Py_XDECREF(times);
+    Py_XDECREF(recent);
+    Py_XDECREF(product);
+    Py_XDECREF(added);
+    return sum;
+}
+
+static PyObject *get_sum(BucketCounts *self, void *unused)
+{
+    (void)unused;
+    return sum_with(self, 0, 0);
+}
+
+int record_value(PyObject *histogram, unsigned long long value_ns, size_t count)
+{
+    BucketCounts *self = (BucketCounts *)histogram;
+    unsigned long long recent_ns;
+    if (__builtin_mul_overflow(value_ns, count, &recent_ns) || __builtin_add_overflow(recent_ns, self->recent_ns, &recent_ns)) {
+        PyObject *sum = sum_with(self, value_ns, count);
+        if (!sum)
+            return -1;
+        Py_DECREF(self->sum_ns);
+        self->sum_ns = sum;
+        recent_ns = 0;
+    }
+    self->recent_ns = recent_ns;
+    if (value_ns > self->max_ns)
+        self->max_ns = value_ns;
+    unsigned shift = (unsigned)(63 - SUB_BITS - __builtin_clzll(value_ns | ROW_BUCKETS));
+    return add_to_bucket(self, (shift << SUB_BITS) + (unsigned)(value_ns >> shift), (long long)count);
+}
+
 /* Record a value `times` times, or once if that is NULL. Return -1 on error. */
 static int add_value(BucketCounts *self, PyObject *value, PyObject *times)
 {
     unsigned long long value_ns = PyLong_AsUnsignedLongLong(value);
     size_t count = times && !PyErr_Occurred() ? PyLong_AsSize_t(times) : 1;
-    if (PyErr_Occurred())
-        return -1;
-    unsigned shift = (unsigned)(63 - SUB_BITS - __builtin_clzll(value_ns | ROW_BUCKETS));
-    PyObject *total = times ? PyNumber_Multiply(value, times) : Py_NewRef(value);
-    PyObject *sum = total ? PyNumber_Add(self->sum_ns, total) : NULL;
-    Py_XDECREF(total);
-    if (!sum)
-        return -1;
-    Py_DECREF(self->sum_ns);
-    self->sum_ns = sum;
-    if (value_ns > self->max_ns)
-        self->max_ns = value_ns;
-    return add_to_bucket(self, (shift << SUB_BITS) + (unsigned)(value_ns >> shift), (long long)count);
+    return PyErr_Occurred() ? -1 : record_value((PyObject *)self, value_ns, count);
 }
 
 static PyObject *record(BucketCounts *self, PyObject *const *arguments, Py_ssize_t count)
@@ -124,12 +154,14 @@ static PyMethodDef methods[] = {
 
 #define MEMBER(name, kind) {#name, kind, offsetof(BucketCounts, name), READONLY, NULL}
 static PyMemberDef members[] = {
-    MEMBER(count, T_LONGLONG), MEMBER(max_ns, T_ULONGLONG), MEMBER(sum_ns, T_OBJECT), {NULL, 0, 0, 0, NULL},
+    MEMBER(count, T_LONGLONG), MEMBER(max_ns, T_ULONGLONG), {NULL, 0, 0, 0, NULL},
 };
+
+static PyGetSetDef properties[] = {{"sum_ns", (getter)get_sum, NULL, NULL, NULL}, {NULL, NULL, NULL, NULL, NULL}};
 
 static PyType_Slot slots[] = {
     {Py_tp_new, (void *)new_counts}, {Py_tp_dealloc, (void *)deallocate}, {Py_tp_methods, methods},
-    {Py_tp_members, members},        {0, NULL},
+    {Py_tp_members, members},        {Py_tp_getset, properties},          {0, NULL},
 };
 
 PyType_Spec bucket_counts_spec = {

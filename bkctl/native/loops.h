@@ -48,7 +48,7 @@ typedef struct {
     PyObject *copy_context_function, *outcome_type, *run_callbacks_function; /* of outcome.c */
     PyObject *acks_type, *adds_type, *path_type, *pending_type; /* of fast_path.c */
     PyObject *append_queue_type; /* of append_queue.c */
-    PyObject *ledger_state_type, *located_fetch_type, *meter_type, *read_cache_type, *record_index_type;
+    PyObject *bucket_counts_type, *ledger_state_type, *located_fetch_type, *meter_type, *read_cache_type, *record_index_type;
 } Names;
 #undef DECLARE
 
@@ -80,7 +80,7 @@ typedef struct {
 /* A client's counters, documented in client/statistics.py. */
 typedef struct {
     PyObject ob_base;
-    PyObject *latencies, *record_latency, *errors;
+    PyObject *latencies, *errors;
     long long count, bytes, pending, pending_bytes, submitted_ns;
 } Meter;
 
@@ -88,6 +88,9 @@ typedef struct {
 typedef struct {
     long long began_ns, count, bytes;
 } Batch;
+
+/* Implement BucketCounts.record. Return -1 on error. */
+int record_value(PyObject *histogram, unsigned long long value_ns, size_t count);
 
 /* Implement Meter.record. Return -1 on error. */
 int record_batch(Meter *meter, Batch batch);

@@ -16,15 +16,7 @@ int record_batch(Meter *self, Batch batch)
 {
     self->count += batch.count;
     self->bytes += batch.bytes;
-    PyObject *latency = PyLong_FromLongLong(clock_ns() - batch.began_ns), *count = PyLong_FromLongLong(batch.count);
-    /* Without a count, the histogram saves a multiplication. */
-    PyObject *result = latency && count
-                           ? PyObject_CallFunctionObjArgs(self->record_latency, latency, batch.count == 1 ? NULL : count, NULL)
-                           : NULL;
-    Py_XDECREF(latency);
-    Py_XDECREF(count);
-    Py_XDECREF(result);
-    return result ? 0 : -1;
+    return record_value(self->latencies, (unsigned long long)clock_ns() - (unsigned long long)batch.began_ns, (size_t)batch.count);
 }
 
 /* Convert exactly `expected` arguments, faster than PyArg_ParseTuple. Return -1 on error. */
@@ -68,16 +60,17 @@ static PyObject *record(Meter *self, PyObject *const *arguments, Py_ssize_t coun
 
 static PyObject *new_meter(PyTypeObject *type, PyObject *arguments, PyObject *keywords)
 {
+    const Names *names = PyType_GetModuleState(type);
     PyObject *latencies;
     (void)keywords;
-    if (!PyArg_ParseTuple(arguments, "O:Meter", &latencies))
+    if (!PyArg_ParseTuple(arguments, "O!:Meter", names->bucket_counts_type, &latencies))
         return NULL;
     Meter *self = (Meter *)PyType_GenericAlloc(type, 0);
     if (!self)
         return NULL;
     self->latencies = Py_NewRef(latencies);
     self->submitted_ns = clock_ns();
-    if (!(self->record_latency = PyObject_GetAttrString(latencies, "record")) || !(self->errors = PyDict_New()))
+    if (!(self->errors = PyDict_New()))
         Py_CLEAR(self);
     return (PyObject *)self;
 }
@@ -86,7 +79,6 @@ static void deallocate(Meter *self)
 {
     PyTypeObject *type = Py_TYPE((PyObject *)self);
     Py_XDECREF(self->latencies);
-    Py_XDECREF(self->record_latency);
     Py_XDECREF(self->errors);
     ((freefunc)PyType_GetSlot(type, Py_tp_free))(self);
     Py_DECREF(type);

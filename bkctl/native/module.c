@@ -87,7 +87,7 @@ static int initialize(PyObject *module)
         return -1;
     if (add_counts(module, names) < 0
         || add_type(module, &append_queue_spec, &names->append_queue_type) < 0
-        || add_type(module, &bucket_counts_spec, NULL) < 0
+        || add_type(module, &bucket_counts_spec, &names->bucket_counts_type) < 0
         || add_type(module, &ledger_state_spec, &names->ledger_state_type) < 0
         || add_type(module, &meter_spec, &names->meter_type) < 0
         || add_type(module, &read_cache_spec, &names->read_cache_type) < 0
@@ -114,6 +114,7 @@ static int traverse(PyObject *module, visitproc visit, void *arg)
     VISIT(acks_type)
     VISIT(adds_type)
     VISIT(append_queue_type)
+    VISIT(bucket_counts_type)
     VISIT(copy_context_function)
     VISIT(ledger_state_type)
     VISIT(located_fetch_type)
@@ -135,6 +136,7 @@ static int clear(PyObject *module)
     CLEAR(acks_type)
     CLEAR(adds_type)
     CLEAR(append_queue_type)
+    CLEAR(bucket_counts_type)
     CLEAR(copy_context_function)
     CLEAR(ledger_state_type)
     CLEAR(located_fetch_type)

@@ -74,3 +74,11 @@ def test_what_came_since_a_copy_is_distinguished() -> None:
     assert (recent.percentile_ns(50), recent.percentile_ns(100)) == (70, 90)
     assert histogram.since(histogram.copy()).count == 0
     assert earlier.count == 100
+
+
+def test_the_sum_is_exact_when_a_product_or_an_addition_exceeds_64_bits(loops) -> None:
+    histogram, expected = loops.BucketCounts({}, 5), 5
+    for value_ns, count in ((7, 3), (2**63, 1), (2**63, 1), (9, 1), (2**62, 8), (1, 0), (2, 1)):
+        histogram.record(value_ns, count)
+        expected += value_ns * count
+        assert histogram.sum_ns == expected
