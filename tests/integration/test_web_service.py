@@ -18,7 +18,7 @@ import pytest
 from bkctl.runtime.tasks import supervised
 from bkctl.streams import LogNamespace
 from bkctl.streams.lock import owner_of
-from bkctl.testing import TemporaryCluster
+from tests.support.bookie_process import BookieProcess
 from tests.support.polling import eventually_async
 
 ROOT = Path(__file__).parents[2]
@@ -96,6 +96,9 @@ class Service:
         segments = {name: await store.segments(name) for name in await store.names()}
         return [name for name, its in segments.items() if not all(each.completed for each in its)]
 
+    async def count_ledgers(self):
+        return sum([len(some) async for some in self.logs.client.metadata.ledgers.scan()])
+
     async def check_events(self):
         """Read all streams without opening a writer, and return their events."""
         stored = Counter()
@@ -119,8 +122,10 @@ async def serving(uri):
                 yield Service(process, listener.getsockname()[1], logs)
 
 
-async def test_every_acknowledged_event_is_stored_once_through_a_reload_outages_and_sigterm(tmp_path, capfd):
-    async with TemporaryCluster() as cluster, serving(cluster.uri) as service:
+async def test_every_acknowledged_event_is_stored_once_through_a_reload_outages_and_sigterm(
+    cluster, tmp_path, capfd
+):
+    async with serving(cluster.uri) as service:
         output = tmp_path / "consumed"
         with output.open("wb") as file, python(cluster.uri, "web_service.py", stdout=file):
             async with service.load():
@@ -130,10 +135,11 @@ async def test_every_acknowledged_event_is_stored_once_through_a_reload_outages_
                 service.process.send_signal(signal.SIGHUP)
                 await eventually_async(lambda: not old & service.workers, "the end of the old workers")
                 await service.wait_for_all_workers()
+                assert await service.count_ledgers() == 2 * WORKERS
 
-                for take_down in (cluster.stop, cluster.kill):
-                    await take_down()
-                    await cluster.start()
+                for take_down in (BookieProcess.stop, BookieProcess.kill):
+                    await asyncio.gather(*(asyncio.to_thread(take_down, bookie) for bookie in cluster))
+                    await asyncio.to_thread(cluster.start)
                     await service.wait_for_all_workers()
 
                 service.process.terminate()
@@ -143,8 +149,7 @@ async def test_every_acknowledged_event_is_stored_once_through_a_reload_outages_
             events = await service.check_events()
             await eventually_async(lambda: output.read_bytes().count(b"\n") >= len(events), "the consumer")
         assert sorted(output.read_bytes().split()) == events
-        ledgers = [each async for some in service.logs.client.metadata.ledgers.scan() for each in some]
-        assert len(ledgers) <= 4 * WORKERS  # the start, the reload and two outages
+        assert await service.count_ledgers() <= 4 * WORKERS  # the start, the reload and two outages
     assert "Traceback" not in capfd.readouterr().err
 
 
