@@ -66,7 +66,7 @@ def _new_directory() -> Path:
 
 
 def _reserve_port(resources: ExitStack) -> int:
-    """Bind a free port without listening, so that Linux assigns it to nobody else while its bookie is down.
+    """Bind a free port without listening, so that Linux does not assign it again while its bookie is down.
 
     The bookie can still listen on it, because both sockets set SO_REUSEADDR.
     """
