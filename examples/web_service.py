@@ -81,9 +81,12 @@ async def post_event(request: web.Request) -> web.Response:
     return web.Response(status=204)
 
 
-app = web.Application(client_max_size=64 * 1024)
-app.cleanup_ctx.append(lifespan)
-app.router.add_post("/events", post_event)
+async def app() -> web.AppRunner:
+    service = web.Application(client_max_size=64 * 1024)
+    service.cleanup_ctx.append(lifespan)
+    service.router.add_post("/events", post_event)
+    # By default, one stalled connection delays the clean-up until gunicorn is about to kill the worker.
+    return web.AppRunner(service, shutdown_timeout=5)
 
 
 async def consume(logs: LogNamespace, name: str) -> None:

@@ -20,6 +20,7 @@ from bkctl.streams import LogNamespace
 from bkctl.streams.lock import owner_of
 from tests.support.bookie_process import BookieProcess
 from tests.support.polling import eventually_async
+from tests.support.ports import free_port
 
 ROOT = Path(__file__).parents[2]
 PAGE = (ROOT / "docs/library/web-service.md").read_text()
@@ -63,6 +64,8 @@ class Service:
             supervised(lambda: asyncio.gather(*(self._post(session) for _ in range(CLIENTS)))),
         ):
             yield
+            self._is_finishing = True
+            await eventually_async(lambda: not self._clients, "the last responses")
 
     async def _post(self, session):
         self._clients += 1
@@ -74,10 +77,6 @@ class Service:
                     self.statuses[event] = response.status
             await asyncio.sleep(0.05)
         self._clients -= 1
-
-    async def finish_requests(self):
-        self._is_finishing = True
-        await eventually_async(lambda: not self._clients, "the last responses")
 
     async def wait_for_all_workers(self):
         """Wait until each worker has an open log segment, and more events are acknowledged."""
@@ -116,10 +115,12 @@ async def serving(uri):
     """Run the manual's command. Preloading saves CPU time, and shows that the example survives a fork."""
     command = re.search(r"(?m)^(gunicorn .*) &$", PAGE)[1].split()
     async with await LogNamespace.open(uri, bind=True) as logs:
-        with socket.create_server(("127.0.0.1", 0)) as listener:
+        with socket.create_server(("127.0.0.1", free_port())) as listener:
             options = ["--bind", f"fd://{listener.fileno()}", "--no-control-socket", "--preload"]
             with python(uri, "-m", *command, *options, pass_fds=[listener.fileno()]) as process:
-                yield Service(process, listener.getsockname()[1], logs)
+                port = listener.getsockname()[1]
+                listener.close()  # so that requests fail once gunicorn has exited
+                yield Service(process, port, logs)
 
 
 async def test_every_acknowledged_event_is_stored_once_through_a_reload_outages_and_sigterm(
@@ -157,7 +158,6 @@ async def test_the_streams_of_killed_workers_are_recovered_without_further_reque
     async with serving(uri) as service:
         async with service.load():
             await service.wait_for_all_workers()
-            await service.finish_requests()
         for pid in service.workers:
             os.kill(pid, signal.SIGKILL)
 
