@@ -217,6 +217,7 @@ NUMBER = number("a number", lambda _: True)
 NON_NEGATIVE = number("a number that is not negative", lambda value: value >= 0)
 POSITIVE = number("a positive number", lambda value: value > 0)
 WAIT = NUMBER.then(lambda value: max(value, 0))  # the time until a deadline, which may have passed
+TIMEOUT_S = POSITIVE.then(lambda seconds: min(seconds, _UNLIMITED // 1000))
 INT = Rule("an int of 64 bits", integer(-_INT_MAX - 1).convert)
 NON_NEGATIVE_INT = integer(0)
 POSITIVE_INT = integer(1)

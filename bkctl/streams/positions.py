@@ -8,7 +8,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 
-from bkctl.client.arguments import NON_NEGATIVE, NUMBER, checked
+from bkctl.client.arguments import NUMBER, WAIT, checked
 from bkctl.client.bookkeeper import BookKeeper
 from bkctl.client.reader import LedgerReader
 from bkctl.errors import EntryGivenUpError
@@ -48,7 +48,7 @@ class LastRecord:
     sequence_id: int | None
 
 
-@checked(position=POSITION, txid=NUMBER, time_ms=NUMBER, count=NON_NEGATIVE)
+@checked(position=POSITION, txid=NUMBER, time_ms=NUMBER, count=NUMBER, wait_ms=WAIT)
 class Positions:
     """Looks up positions in one stream. `LogNamespace.positions` returns an instance.
 

@@ -3,7 +3,7 @@
 import enum
 from typing import NamedTuple
 
-from bkctl.client.arguments import INT, NON_NEGATIVE, NUMBER, Rule, one_of, satisfying, tuple_of
+from bkctl.client.arguments import INT, NUMBER, Rule, one_of, satisfying, tuple_of
 from bkctl.formats.dlsn import Dlsn
 
 
@@ -46,7 +46,7 @@ class Last(NamedTuple):
     """Start a number of records before the current end of the stream.
 
     Attributes:
-        records: The number of existing records to read.
+        records: The number of existing records to read. A negative number counts as 0.
     """
 
     records: int
@@ -83,6 +83,6 @@ START = Rule(
         _start_of(Dlsn, POSITION),
         _start_of(AtTxid, tuple_of(NUMBER)),
         _start_of(AtTime, tuple_of(NUMBER)),
-        _start_of(Last, tuple_of(NON_NEGATIVE)),
+        _start_of(Last, tuple_of(NUMBER)),
     ).convert,
 )

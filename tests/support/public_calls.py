@@ -32,9 +32,9 @@ NOT_NEGATIVE = (0, *POSITIVE)
 DOCUMENTED = {
     r"\.(ensemble_size|\w+_quorum_size|keep|duration_s|\w+_zones)$|Cluster\.__init__": (),
     r"\.(wait_ms|timeout_ms|visible_after_ms|retention_hours|hours|age_ms)$": NUMBERS,
-    r"\.(completed_before_ms|since_ms|time_ms|at_txid\.txid|seed)$": NUMBERS,
+    r"\.(completed_before_ms|since_ms|time_ms|at_txid\.txid|seed|back\.count|max_listed)$": NUMBERS,
     r"\.(segment_\w+|within_s|entries_per_second)$": POSITIVE,
-    r"\.(count|limit|max_bytes|max_listed)$": NOT_NEGATIVE,
+    r"\.(count|limit|max_bytes)$": NOT_NEGATIVE,
     r"\.(max_skew|percent|pause_s)$": (0, 0.5),
     r"\.(bookie_timeout_s|session_timeout_ms|recovery_window_entries)$": (0.5,),
     r"BookKeeper\.(open|recover|fence|delete)\w+\.ledger_id$": (0, -1),  # -1 is a missing ledger
@@ -233,7 +233,7 @@ def invalid_values(argument: Argument) -> Iterator[object]:
     if "Dlsn" in annotation:
         yield from (Dlsn(1, 0, part) for part in (INF, math.nan, 0.5, "0", 1 << 63))
     if "Last" in annotation:
-        yield from (Last(-1), *(kind(part) for kind in (AtTime, AtTxid, Last) for part in (math.nan, "1")))
+        yield from (kind(part) for kind in (AtTime, AtTxid, Last) for part in (math.nan, "1"))
     if "None" not in annotation and argument.default is inspect.Parameter.empty:
         yield None
 

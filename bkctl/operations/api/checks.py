@@ -7,8 +7,10 @@ from typing import TYPE_CHECKING
 from bkctl.client.arguments import (
     NON_NEGATIVE,
     NON_NEGATIVE_INT,
+    NUMBER,
     POSITIVE,
     POSITIVE_INT,
+    TIMEOUT_S,
     checked,
     optional,
     whole_limit,
@@ -44,7 +46,7 @@ class _ReplicationChecks(list["ReplicationCheck"]):
 class CheckOperations(AdminBase):
     """Operations that check bookies and their replicas."""
 
-    @checked(ensemble_size=optional(POSITIVE_INT), max_listed=NON_NEGATIVE)
+    @checked(ensemble_size=optional(POSITIVE_INT), max_listed=NUMBER)
     async def check_stop(
         self,
         bookies: str | Iterable[str],
@@ -176,7 +178,7 @@ class CheckOperations(AdminBase):
                     update(done, "")
         return checks
 
-    @checked(within_s=POSITIVE)
+    @checked(within_s=TIMEOUT_S)
     async def probe(
         self,
         bookie_id: str,

@@ -20,6 +20,7 @@ from bkctl.errors import BadInputError, ClientClosedError, NotFoundError, Refuse
 from bkctl.streams import BlockingLogNamespace, Dlsn, LedgerShape, LogNamespace, blocking
 from bkctl.streams.positions import Positions
 from bkctl.streams.retention import Upkeep
+from bkctl.testing import BlockingTemporaryCluster, TemporaryCluster
 from tests.unit.cli.threaded_bookie import ThreadedBookie
 
 ONE = {"ensemble_size": 1, "write_quorum_size": 1, "ack_quorum_size": 1}
@@ -37,6 +38,7 @@ FORMS = [
     (streams.LogWriter, blocking.BlockingLogWriter, {"wait_writable", "session_lost"}),
     (streams.LogReader, blocking.BlockingLogReader, {"record_iterators"}),
     (Upkeep, blocking.BlockingUpkeep, {"delete"}),
+    (TemporaryCluster, BlockingTemporaryCluster, set()),
     (Positions, blocking.BlockingPositions, set()),
     (
         operations.BookKeeperAdmin,
