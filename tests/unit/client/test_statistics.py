@@ -28,7 +28,7 @@ pytestmark = pytest.mark.instant
 
 @asynccontextmanager
 async def namespace(cluster):
-    async with cluster.client() as client:
+    async with asyncio.timeout(1000), cluster.client() as client:
         tree = client.metadata.tree
         binding = await bind_namespace(tree, service_uri.parse("zk://zk1/ledgers"), "/logs")
         async with LogNamespace(client, tree, "/logs", binding, LedgerShape(3, 3, 2)) as logs:
@@ -86,7 +86,8 @@ class Workload:
 
     def _open(self, name):
         if self.streams:
-            options = WriterOptions(self.random.choice([Codec.NONE, Codec.LZ4]), segment_bytes=3000)
+            codec, outage_ms = self.random.choice([Codec.NONE, Codec.LZ4]), self.random.choice([0, 60_000])
+            options = WriterOptions(codec, segment_bytes=3000, max_outage_ms=outage_ms)
             return self.logs.writer(name, options=options, take_over=True)
         client = self.logs.client
         create = self.random.choice([client.create_ledger, client.create_ledger, client.create_ledger_adv])
@@ -106,10 +107,11 @@ class Workload:
     async def _disturb(self, writer):
         match self.random.randrange(15):
             case 0 | 1:
+                share = self.random.choice([0, 0.25, 0.25, 0.8])
                 for bookie in self.cluster.bookies.values():
-                    bookie.down, bookie.add_delay_s = self.random.random() < 0.25, self.random.random() / 100
+                    bookie.down, bookie.add_delay_s = self.random.random() < share, self.random.random() / 100
             case 2:
-                await writer.close()
+                await (writer.close() if self.streams else writer.close_soon())  # bookies may stay down
             case 3:
                 await (writer.abandon() if self.streams else writer.abort())
             case 4 if self.streams:
@@ -151,8 +153,9 @@ class Workload:
 
 
 @pytest.mark.parametrize("streams", [False, True], ids=["ledgers", "streams"])
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", range(6))
 async def test_the_counters_equal_the_results_of_a_workload_with_faults(seed, streams):
+    random.seed(seed)  # for the placement
     cluster = FakeCluster(6)
     async with namespace(cluster) as logs:
         workload = Workload(seed, cluster, logs, streams=streams)
