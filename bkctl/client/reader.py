@@ -260,6 +260,7 @@ class LedgerReader:
         if first == last and not self._stopped:
             if self._dispatcher is None:
                 inner = twin(self)
+                when_dropped(self, inner._stop)
                 self._dispatcher = ReadDispatcher(
                     self.metadata, self._segments, inner._advance, inner._finish_read, self._meter
                 )
