@@ -405,7 +405,7 @@ class EntryGivenUpError(BkctlError):
 
 def given_up_error(kind: type[BookKeeperError], message: str) -> BookKeeperError:
     """Return an EntryGivenUpError that is also an instance of `kind`."""
-    error: BookKeeperError = _combined(EntryGivenUpError, kind)(message)
+    error: BookKeeperError = _combined(EntryGivenUpError, kind)(message)  # type: ignore[arg-type]
     return error
 
 
@@ -430,7 +430,7 @@ def writer_failed_error(cause: BkctlError, message: str) -> ConflictError:
 
 
 def _writer_failed_error(kind: type[BkctlError], message: str) -> WriterFailedError:
-    error: WriterFailedError = _combined(WriterFailedError, kind)(message)
+    error: WriterFailedError = _combined(WriterFailedError, kind)(message)  # type: ignore[arg-type]
     return error
 
 

@@ -256,7 +256,7 @@ class _Names(dict[str, Any]):
 
 def _rule_of(annotation: Any, names: dict[str, Any]) -> Rule:
     if isinstance(annotation, str | ForwardRef):
-        source = getattr(annotation, "__forward_arg__", annotation)
+        source = annotation if isinstance(annotation, str) else annotation.__forward_arg__
         return _rule_of(eval(source, {}, _Names(names)), names)
     if isinstance(annotation, NewType):
         return _rule_of(annotation.__supertype__, names)

@@ -22,7 +22,6 @@ from weakref import WeakSet
 
 from bkctl.client.arguments import (
     BYTES,
-    INT,
     POSITIVE_INT,
     checked,
     optional,
@@ -85,8 +84,8 @@ W = TypeVar("W", bound=LedgerWriter)
 _checked_creation = checked(
     ensemble_size=POSITIVE_INT, write_quorum_size=POSITIVE_INT, ack_quorum_size=POSITIVE_INT
 )
-# A negative id is reported as a missing ledger, and None selects the stored password.
-_checked_access = checked(ledger_id=INT, password=optional(BYTES))
+# None selects the stored password.
+_checked_access = checked(password=optional(BYTES))
 
 
 class _Shared(TypedDict):

@@ -60,7 +60,7 @@ class WriterOptions:
 
     @property
     def segment_ms(self) -> float:
-        """`segment_minutes` in milliseconds."""
+        """The age at which the writer rolls, in milliseconds."""
         return self.segment_minutes * 60_000
 
 

@@ -37,7 +37,6 @@ DOCUMENTED = {
     r"\.(count|limit|max_bytes)$": NOT_NEGATIVE,
     r"\.(max_skew|percent|pause_s)$": (0, 0.5),
     r"\.(bookie_timeout_s|session_timeout_ms|recovery_window_entries)$": (0.5,),
-    r"BookKeeper\.(open|recover|fence|delete)\w+\.ledger_id$": (0, -1),  # -1 is a missing ledger
     r"(entries|batches|payloads|Scope\.__init__)\.last$": (0, -1),  # -1 ends an empty range
     r"\.min_(racks|regions)$": (0,),
 }

@@ -103,7 +103,9 @@ def start(
     over the scrub period. With --wait, the exit code is 7 if entries remain unrepaired, and 9 if a pass was
     paused or incomplete.
     """
-    uri, bytes_per_s = metadata_uri_to_change(stored=False), ceil(rate)
+    from bkctl.operations.api.bookies import SCRUB_RATE
+
+    uri, bytes_per_s = metadata_uri_to_change(stored=False), SCRUB_RATE("--rate", ceil(rate))
     change = "starts a scrub pass on"
     responses = _call_each(
         uri,

@@ -16,8 +16,10 @@ if TYPE_CHECKING:
     from bkctl.operations.bookies.rename import RenamePlan, RenameResult, ReplacementPlan, ReplacementResult
     from bkctl.operations.bookies.scrub import ScrubControl
 
+SCRUB_RATE = integer(0, 1 << 50)  # in bytes per second
 
-@checked(bytes_per_s=integer(0, 1 << 50), limit=optional(NON_NEGATIVE.then(whole_limit)))
+
+@checked(bytes_per_s=SCRUB_RATE, limit=optional(NON_NEGATIVE.then(whole_limit)))
 class BookieOperations(AdminBase):
     """Operations that control a running bookie, or change a bookie's id."""
 

@@ -31,7 +31,7 @@ def play(
             errors.append(error)
 
     def time_ns() -> int:
-        """Return the wall clock, which stands still unless `ticking` is set."""
+        """Return the wall clock, which is constant unless `ticking` is set."""
         return (1_800_000_000 * S + (simulation.world.now if ticking else 0)) * 1000
 
     with sealed(1_800_000_000), patch.object(tree, "_LOST", 0), patch.object(time, "time_ns", time_ns):
