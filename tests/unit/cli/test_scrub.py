@@ -77,7 +77,7 @@ def test_the_library_controls_a_scrub(uri: str, pair: list[ThreadedBookie]) -> N
         status = admin.wait_for_scrub("b1")
         assert (status.passes, status.repaired_entries, status.unrepaired) == (1, 1, ())
         assert admin.scrub_status("b2").last_pass_ms == 0
-        with pytest.raises(BadInputError, match="invalid rate"):
+        with pytest.raises(BadInputError, match="bytes_per_s must be"):
             admin.start_scrub("b1", bytes_per_s=-1)
 
 
