@@ -6,7 +6,7 @@ Source: upstream AbstractZkLedgerManager.
 import asyncio
 import shlex
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import replace
 from functools import cached_property, partial
 from heapq import merge
@@ -42,6 +42,7 @@ _NAMES_AT_ONCE = 1_000  # node names per batch, which occupy the event loop for 
 _SORTED_AT_ONCE = 10_000
 _READS_AT_ONCE = 128  # in one round trip to the store
 _DECODES_PER_ITERATION = 64  # ledgers to decode before yielding to the event loop
+_UNDO_MS = 2_000  # how long a cancellation may be delayed
 _RETRIES = 2  # for a create or delete whose response was lost, in addition to the caller's timeout
 _PRUNED_MAX = 3  # how often a create tolerates the concurrent deletion of its parents
 _TOKEN_FORMAT_VERSION = 3  # the format that stores a creator token
@@ -116,6 +117,16 @@ class LedgerManager:
                 return new_id, await self._create_at(new_id, metadata, retry)
             except LedgerExistsError:  # the id was assigned explicitly, or the counter was reset
                 continue
+            except asyncio.CancelledError:
+                await self._undo_creation(new_id, creator_token)
+                raise
+
+    async def _undo_creation(self, ledger_id: LedgerId, creator_token: int) -> None:
+        """Try to delete the empty ledger of a cancelled call, whose caller never learns the id."""
+        retry = RetryPolicy(self._tree, _UNDO_MS)
+        with suppress(MetadataStoreError):
+            if (found := await self._read_if_own(ledger_id, creator_token, retry)) is not None:
+                await retry.call(partial(self.delete, ledger_id, version=found.version))
 
     async def read(self, ledger_id: LedgerId) -> Versioned[LedgerMetadata]:
         """Read a ledger's metadata.

@@ -348,7 +348,7 @@ class LogNamespace:
         except BaseException:
             await lock.release()
             raise
-        lifetime = WriterLifetime(sender, ledgers, lock, self._limit_s, self._forget_writer)
+        lifetime = WriterLifetime(sender, ledgers, lock, self.client.settings, self._forget_writer)
         self._writers[lifetime] = None
         if lock.has_expired:  # while the stream was being recovered
             self.store.spawn(lifetime.reacquire_lock())

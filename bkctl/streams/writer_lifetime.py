@@ -4,7 +4,10 @@ import asyncio
 import logging
 from collections.abc import Callable
 
+from bkctl.client.settings import ClientSettings
+from bkctl.errors import MetadataUnreachableError
 from bkctl.metadata.retry import STORE_UNAVAILABLE
+from bkctl.runtime import running_time
 from bkctl.runtime.ending import Ending, Step, when_dropped
 from bkctl.runtime.tasks import cancel, wait_for
 from bkctl.streams.lock import WriterLock
@@ -20,8 +23,8 @@ log = logging.getLogger(__name__)
 class WriterLifetime:
     """Owns the resources of a `LogWriter`, but does not refer to it, so that a program can drop it.
 
-    The end starts when the sender stops for any reason, or is told to finish. Each step has `limit_s`.
-    `on_end` is called after the last one.
+    The end starts when the sender stops for any reason, or is told to finish. Each step is limited to
+    `add_timeout_ms`. `on_end` is called after the last one.
     """
 
     def __init__(
@@ -29,15 +32,17 @@ class WriterLifetime:
         sender: RecordSender,
         ledgers: StreamLedgers,
         lock: WriterLock,
-        limit_s: float,
+        settings: ClientSettings,
         on_end: Callable[["WriterLifetime"], object],
     ) -> None:
+        limit_s = settings.add_timeout_ms / 1000
         self.sender = sender
         self.ending = Ending(f"the writer of stream {sender.name}", limit_s)
         self.ended = asyncio.Event()  # unlike `ending.wait`, waiting for this does not lift the time limit
         self._ledgers = ledgers
         self._lock = lock
         self._limit_s = limit_s
+        self._patience_ms = settings.store_patience_ms
         self._on_end = on_end
         self._forget_handle: Callable[[], object] | None = None
         self._is_reported = False  # whether `close` has no error left to report
@@ -97,9 +102,22 @@ class WriterLifetime:
             self.abandon()
 
     def _start_close(self, *, ends_stream: bool = False) -> None:
+        self._start(self._await_finish)
         self.sender.continuation.shorten(self._limit_s)
         self.sender.finish(ends_stream=ends_stream)
-        self._start(self.sender.stopped.wait)
+
+    async def _await_finish(self) -> None:
+        """Wait for the sender, until an outage of the store has stalled it for `open_timeout_ms`."""
+        sender, patience_ms = self.sender, self._patience_ms
+        while sender.error is None:
+            try:
+                async with running_time.timeout(None if patience_ms is None else patience_ms / 1000):
+                    await sender.wait_progress()
+            except TimeoutError:
+                if not self._ledgers.store_is_connected:
+                    reason = f"the metadata store is unavailable after {patience_ms} ms"
+                    sender.stop(MetadataUnreachableError(f"cannot close stream {sender.name}: {reason}"))
+                    await cancel(sender.tasks)
 
     # -- the end -------------------------------------------------------------------------------------
 

@@ -3,7 +3,7 @@
 import asyncio
 import math
 from contextlib import asynccontextmanager, suppress
-from unittest.mock import patch
+from unittest.mock import PropertyMock, patch
 
 import pytest
 
@@ -15,6 +15,7 @@ from bkctl.errors import (
     StreamTakenError,
 )
 from bkctl.formats.log_binding import Binding
+from bkctl.metadata.api import SessionState
 from bkctl.streams import LedgerShape, LogNamespace, WriterOptions
 from bkctl.streams.check import check_stream
 from bkctl.streams.lock import owner_of
@@ -226,3 +227,42 @@ async def test_an_interrupted_roll_deletes_the_ledger_that_it_has_allocated():
         await writer.abandon()
         assert isinstance(pending.exception(), BkctlError)
         assert (await ledger_count(), await read(logs)) == (1, [b"one"])
+
+
+async def test_a_cancelled_creation_leaves_no_ledger():
+    async with FakeCluster(3).client() as client:
+        tree, created = client.metadata.tree, asyncio.Event()
+        create = tree.create
+
+        async def withhold_response(path, *arguments, **options):
+            path = await create(path, *arguments, **options)
+            if path.endswith("/L0000"):
+                created.set()
+                await asyncio.sleep(1)
+            return path
+
+        with patch.object(tree, "create", withhold_response):
+            creating = asyncio.create_task(client.create_ledger())
+            await created.wait()
+            creating.cancel()
+            await asyncio.wait([creating])
+        assert creating.cancelled()
+        assert not await client.metadata.ledgers.exists(0)
+
+
+async def test_a_close_gives_up_records_that_wait_for_the_store():
+    cluster = FakeCluster(6)
+    async with namespace(cluster) as logs:
+        writer, tree = await logs.writer("s"), logs.store.tree
+        await writer.write(b"one")
+        for bookie in cluster.bookies.values():
+            bookie.down = bool(bookie.ledgers)
+        with (
+            patch.object(tree, "set", side_effect=MetadataUnreachableError("no connection")),
+            patch.object(tree, "get", side_effect=MetadataUnreachableError("no connection")),
+            patch.object(type(tree), "session_state", PropertyMock(return_value=SessionState.SUSPENDED)),
+        ):
+            pending = writer.append(b"two")
+            with pytest.raises(MetadataUnreachableError, match="cannot close stream s"):
+                await asyncio.wait_for(writer.close(), 85)
+        assert isinstance(pending.exception(), MetadataUnreachableError)
