@@ -23,7 +23,7 @@ log = logging.getLogger(__name__)
 class WriterLifetime:
     """Owns the resources of a `LogWriter`, but does not refer to it, so that a program can drop it.
 
-    The end starts when the sender stops for any reason, or is told to finish. Each step is limited to
+    The end starts when the sender stops for any reason, or begins to finish. Each step is limited to
     `add_timeout_ms`. `on_end` is called after the last one.
     """
 
@@ -42,7 +42,7 @@ class WriterLifetime:
         self._ledgers = ledgers
         self._lock = lock
         self._limit_s = limit_s
-        self._patience_ms = settings.store_patience_ms
+        self._store_timeout_ms = settings.store_patience_ms
         self._on_end = on_end
         self._forget_handle: Callable[[], object] | None = None
         self._is_reported = False  # whether `close` has no error left to report
@@ -108,14 +108,14 @@ class WriterLifetime:
 
     async def _await_finish(self) -> None:
         """Wait for the sender, until an outage of the store has stalled it for `open_timeout_ms`."""
-        sender, patience_ms = self.sender, self._patience_ms
+        sender, timeout_ms = self.sender, self._store_timeout_ms
         while sender.error is None:
             try:
-                async with running_time.timeout(None if patience_ms is None else patience_ms / 1000):
+                async with running_time.timeout(None if timeout_ms is None else timeout_ms / 1000):
                     await sender.wait_progress()
             except TimeoutError:
                 if not self._ledgers.store_is_connected:
-                    reason = f"the metadata store is unavailable after {patience_ms} ms"
+                    reason = f"the metadata store is unavailable after {timeout_ms} ms"
                     sender.stop(MetadataUnreachableError(f"cannot close stream {sender.name}: {reason}"))
                     await cancel(sender.tasks)
 
