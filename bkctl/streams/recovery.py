@@ -111,8 +111,8 @@ class StreamLedgers:
         segment = self._segments[place]
         last = None
         try:
-            reader = await self._client.open_ledger(segment.ledger_id, self._shape.password)
-            last = await last_record(reader, segment)
+            async with await self._client.open_ledger(segment.ledger_id, self._shape.password) as reader:
+                last = await last_record(reader, segment)
         except NoSuchLedgerOnMetadataServerError as error:
             if not accept_lost:
                 raise CorruptDataError(
