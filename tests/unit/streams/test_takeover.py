@@ -8,6 +8,7 @@ import pytest
 from bkctl.errors import InvalidArgumentError, NotEnoughBookiesError, UnauthorizedAccessError
 from bkctl.formats.log_binding import Binding
 from bkctl.streams import LedgerShape, LogNamespace
+from bkctl.streams.lock import owner_of
 from tests.support.virtual_time import run_instantly
 from tests.unit.client.fake_cluster import FakeCluster
 
@@ -63,6 +64,7 @@ async def test_a_takeover_with_a_wrong_shape_leaves_the_leader_alone(shape, erro
     async with led_stream(FakeCluster(3)) as (logs, leader):
         with pytest.raises(error):
             await logs.writer("s", take_over=True, shape=shape)
+        assert await owner_of(logs.store, "s") is not None
         assert (await leader.write(b"two")).segment == 1
         await leader.close()
 
