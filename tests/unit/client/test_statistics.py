@@ -111,13 +111,19 @@ class Workload:
                 for bookie in self.cluster.bookies.values():
                     bookie.down, bookie.add_delay_s = self.random.random() < share, self.random.random() / 100
             case 2:
-                await (writer.close() if self.streams else writer.close_soon())  # bookies may stay down
+                # A writer retries for as long as failed bookies stay registered.
+                asyncio.get_running_loop().call_later(5, self.heal)
+                await writer.close()
             case 3:
                 await (writer.abandon() if self.streams else writer.abort())
             case 4 if self.streams:
                 self.writers.append(await self._open(writer.name))
             case 4:
                 await self.logs.client.recover_ledger(writer.ledger_id)
+
+    def heal(self):
+        for bookie in self.cluster.bookies.values():
+            bookie.down = False
 
     def check(self):
         now, (expected, queued) = self.logs.statistics(), observed(self.calls)
@@ -162,8 +168,7 @@ async def test_the_counters_equal_the_results_of_a_workload_with_faults(seed, st
         for _ in range(50):
             await workload.step()
             workload.check()
-        for bookie in cluster.bookies.values():
-            bookie.down = False
+        workload.heal()
         await (workload.read_streams() if streams else workload.read_ledgers())
     workload.check()
     assert all(future.done() for future, _ in workload.calls)
