@@ -6,10 +6,8 @@ import resource
 import sys
 from collections.abc import Sequence
 
-from bkctl.cli import dynamic_completion
 from bkctl.cli.standard_streams import discard_unwritable_output, prepare_streams
 
-_SCRIPT_COMMAND = "__script"  # for the files of `bkctl generate image`
 _OPEN_FILES_MACOS = 10_240  # more is refused there, though the hard limit says "unlimited"
 
 # By default, Python's cyclic garbage collector runs far more often. That wastes CPU time, because a command's
@@ -25,15 +23,12 @@ def main(arguments: Sequence[str] | None = None) -> int:
     if arguments is None:
         gc.set_threshold(_NEW_OBJECTS_PER_SEARCH)
         atexit.register(gc.freeze)  # else Python searches all objects once more before it ends
-    if words and words[0] == dynamic_completion.COMMAND:  # completion must be fast: load no command tree
-        return dynamic_completion.print_completions(words[1:])
     try:
-        if words and words[0] == dynamic_completion.FRESH_COMMAND:
-            return dynamic_completion.print_fresh_values(words[1:])
-        if words and words[0] == _SCRIPT_COMMAND:
-            from bkctl.cli.launcher.scripts import run_script
+        if words and words[0].startswith("__"):
+            from bkctl.cli.hidden_commands import run_hidden
 
-            return run_script(words[1:])
+            if (code := run_hidden(words[0], words[1:])) is not None:
+                return code
         from bkctl.cli.command_line import run_command_line
 
         code = run_command_line(words)

@@ -19,7 +19,7 @@ from types import TracebackType
 from typing import Self, Unpack
 from weakref import WeakSet
 
-from bkctl.client.arguments import WAIT, checked
+from bkctl.client.arguments import WAIT, checked, optional
 from bkctl.client.bookkeeper import BookKeeper, client_over
 from bkctl.client.factory import guard_identity, new_tree, open_store, select_cluster, unchecked_tree
 from bkctl.client.options import ClientOptions
@@ -67,7 +67,7 @@ _REOPEN_DELAY_MS = 1_000
 log = logging.getLogger(__name__)
 
 
-@checked(start=START, position=POSITION, end=POSITION, wait_ms=WAIT)
+@checked(start=optional(START, OLDEST), position=POSITION, end=POSITION, wait_ms=WAIT)
 class LogNamespace:
     """A namespace of streams, which are stored below one path of a metadata store.
 

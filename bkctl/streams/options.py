@@ -3,10 +3,10 @@
 from dataclasses import dataclass, field
 
 from bkctl.client.arguments import (
+    COUNT_OR_DEFAULT,
     INT,
     NUMBER,
     POSITIVE,
-    POSITIVE_INT,
     WAIT,
     Rule,
     check_fields,
@@ -70,7 +70,7 @@ class LedgerShape:
 
     The digest type is always CRC32, because it is the only one that all versions of DistributedLog can read.
 
-    A size that is None follows the cluster, as on the command line: up to three bookies, which all get each
+    A size of None or 0 follows the cluster, as on the command line: up to three bookies, which all get each
     entry, and an ack quorum of a majority. If the ensemble size is None, a writer that starts during an
     outage uses fewer bookies and logs a warning. It starts a new log segment when others have returned.
 
@@ -87,7 +87,7 @@ class LedgerShape:
     password: bytes = field(default=b"", repr=False)
 
     def __post_init__(self) -> None:
-        size = optional(POSITIVE_INT)
+        size = COUNT_OR_DEFAULT
         check_fields(self, ensemble_size=size, write_quorum_size=size, ack_quorum_size=size)
 
 

@@ -30,6 +30,7 @@ NOT_NEGATIVE = (0, *POSITIVE)
 
 # By default, an int may be 0, and a float may be `NOT_NEGATIVE`. A key is a pattern for `Class.method.name`.
 DOCUMENTED = {
+    r"(LedgerShape\.\w+|\.import_ledgers)\.\w+_size$": (0,),
     r"\.(ensemble_size|\w+_quorum_size|keep|duration_s|\w+_zones)$|Cluster\.__init__": (),
     r"\.(wait_ms|timeout_ms|visible_after_ms|retention_hours|hours|age_ms)$": NUMBERS,
     r"\.(completed_before_ms|since_ms|time_ms|at_txid\.txid|seed|back\.count|max_listed)$": NUMBERS,

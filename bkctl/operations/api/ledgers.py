@@ -4,7 +4,14 @@ from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, BinaryIO
 
-from bkctl.client.arguments import NON_NEGATIVE_INT, POSITIVE_INT, TEXT, checked, list_of, one_of, optional
+from bkctl.client.arguments import (
+    COUNT_OR_DEFAULT,
+    NON_NEGATIVE_INT,
+    TEXT,
+    checked,
+    list_of,
+    one_of,
+)
 from bkctl.client.replication import ARGUMENT_NAMES, RequestedReplication
 from bkctl.metadata.deletion_pause import set_deletions_paused
 from bkctl.operations.api.base import AdminBase, changing, ledger_id_list
@@ -23,9 +30,9 @@ if TYPE_CHECKING:
 
 @checked(
     targets=one_of(TEXT.then(lambda path: [path] if path else []), list_of(one_of(NON_NEGATIVE_INT, TEXT))),
-    ensemble_size=optional(POSITIVE_INT),
-    write_quorum_size=optional(POSITIVE_INT),
-    ack_quorum_size=optional(POSITIVE_INT),
+    ensemble_size=COUNT_OR_DEFAULT,
+    write_quorum_size=COUNT_OR_DEFAULT,
+    ack_quorum_size=COUNT_OR_DEFAULT,
 )
 class LedgerOperations(AdminBase):
     """Operations that list, delete, export and import ledgers."""

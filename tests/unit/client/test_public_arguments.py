@@ -101,6 +101,7 @@ def test_a_float_that_may_be_a_rounded_id_is_rejected():
 def test_equivalent_values_keep_working():
     assert [FLAG("force", each) for each in (1, "1", "True", [0], 0, None, "")] == [True] * 4 + [False] * 3
     assert {WriterOptions(each).codec for each in ("lz4", "LZ4", 1)} == {Codec.LZ4}
+    assert LedgerShape(0, 0, 0) == LedgerShape(None, None, None)
     given = ClientSettings(tls_trust_store=Path("ca"), zk_user=None, open_timeout_ms=None, add_timeout_ms=1.5)
     assert given == ClientSettings(tls_trust_store="ca", open_timeout_ms=0, add_timeout_ms=2)
 
