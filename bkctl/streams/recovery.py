@@ -288,6 +288,9 @@ class StreamLedgers:
         if self._versions.allocation.value is not None:
             # Otherwise the segment has started after all, or the ledger is left to the stream's new owner.
             with suppress(StreamTakenError, NotFoundError):
+                known, stored = self._versions, await self._store.versions(self.name)
+                if (stored.allocation, stored.highest.value) == (known.allocation, known.highest.value):
+                    self._versions = stored  # a cancelled completion may have changed the other versions
                 await self._record_allocation(None)
         await self._delete_unrecorded()
 
