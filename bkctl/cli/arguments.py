@@ -112,9 +112,9 @@ def parse_ledger_id(text: str) -> LedgerId:
         value = int(text, 16 if text[:2] in ("0x", "0X") else 10)
     elif re.fullmatch(r"[0-9a-fA-F]{8}(-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}", text):
         value = uuid.UUID(text).int
-    elif text.lstrip().startswith("LEDGER_ID"):
+    elif re.match(r"\s*LEDGER(_ID)?\b", text):
         raise BadInputError(
-            "'LEDGER_ID' is not a ledger id, but the header of a table; print only ids with -o name, as in"
+            "'LEDGER ID' is not a ledger id, but the header of a table; print only ids with -o name, as in"
             " id=$(bkctl ledger create -o name)"
         )
     else:

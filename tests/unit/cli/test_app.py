@@ -108,6 +108,7 @@ def test_a_command_that_is_none_names_what_was_meant(bkctl: Bkctl, word: str, me
         ("bookie stop", "Ctrl-C"),
         ("cluster bootstrap", "'bkctl cluster up'"),
         ("ledger show LEDGER_ID", "-o name"),
+        ("ledger write LEDGER ID STATE", "-o name"),
     ],
 )
 def test_a_newcomers_guess_leads_to_the_right_way(bkctl: Bkctl, line: str, hint: str) -> None:
