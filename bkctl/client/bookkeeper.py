@@ -109,7 +109,6 @@ class BookKeeper:
     `close`.
 
     Attributes:
-        metadata: The session with the metadata store.
         pool: The connections to bookies.
         settings: The effective `ClientSettings`.
         read_only: Whether its context forbids it to create, fence, recover and delete ledgers.
@@ -131,7 +130,7 @@ class BookKeeper:
             settings: The client's settings.
             shuffle: Randomizes the order of candidate bookies in place.
         """
-        self.metadata = metadata
+        self._metadata = metadata
         self.pool = pool
         self.settings = settings
         self.read_only = False
@@ -153,6 +152,20 @@ class BookKeeper:
         self._loop = asyncio.get_running_loop()
         self._ending = Ending("the client", None)
         self._withdrawals: list[Callable[[], object]] = []
+        self._has_shared_metadata = False
+
+    @property
+    def metadata(self) -> MetadataStore:
+        """The session with the metadata store.
+
+        A program may keep it without the client. After its first use, dropping the client does not close it.
+        """
+        self._has_shared_metadata = True
+        return self._metadata
+
+    @metadata.setter
+    def metadata(self, store: MetadataStore) -> None:
+        self._metadata = store
 
     @classmethod
     @checked()
@@ -326,8 +339,8 @@ class BookKeeper:
             plan = await self.reused_ids.prepare(wanted_id, schedule, custom_metadata or {})
             ensemble = plan.ensemble
             if plan.may_be_reused:  # a client of the earlier ledger must not win a compare-and-set
-                versioning = self.metadata.ledgers.recreating(wanted_id)
-        await self._retry_store(partial(self.metadata.addresses.prefetch, ensemble))
+                versioning = self._metadata.ledgers.recreating(wanted_id)
+        await self._retry_store(partial(self._metadata.addresses.prefetch, ensemble))
         metadata = LedgerMetadata(
             ensemble_size=schedule.ensemble_size,
             write_quorum_size=schedule.write_quorum_size,
@@ -340,7 +353,7 @@ class BookKeeper:
         )
         token = secrets.randbelow(_CREATOR_TOKENS) + 1
         with versioning:
-            created, stored = await self.metadata.ledgers.create(
+            created, stored = await self._metadata.ledgers.create(
                 metadata, wanted_id, creator_token=token, timeout_ms=self.settings.store_patience_ms
             )
         if stored.value.state is not MetadataState.OPEN:  # a retry found the ledger after a recovery
@@ -371,7 +384,7 @@ class BookKeeper:
 
         if self._reused_ids is None:
             timeout_ms = self.settings.store_patience_ms
-            self._reused_ids = ReusedIds(self.metadata, self.pool, twin(self)._choose_ensemble, timeout_ms)
+            self._reused_ids = ReusedIds(self._metadata, self.pool, twin(self)._choose_ensemble, timeout_ms)
         return self._reused_ids
 
     async def _choose_ensemble(
@@ -397,7 +410,7 @@ class BookKeeper:
     async def _retry_store(self, operation: Callable[[], Awaitable[T]]) -> T:
         """Run a metadata operation, and retry it for up to `open_timeout_ms` if the store is unavailable."""
         try:
-            return await self.metadata.ledgers.retry_policy(self.settings.store_patience_ms).call(operation)
+            return await self._metadata.ledgers.retry_policy(self.settings.store_patience_ms).call(operation)
         except STORE_UNAVAILABLE:
             self._require_open()
             raise
@@ -497,12 +510,12 @@ class BookKeeper:
     ) -> tuple[Versioned[LedgerMetadata], Digester]:
         """Read a ledger's metadata and check `password`. If it is None, use the stored password."""
         self._require_open()
-        metadata = await self._retry_store(partial(self.metadata.ledgers.read, ledger_id))
+        metadata = await self._retry_store(partial(self._metadata.ledgers.read, ledger_id))
         stored = metadata.value.password
         if stored is not None and password is not None and password != stored:
             raise UnauthorizedAccessError(f"ledger {ledger_id}: wrong password")
         members = dict.fromkeys(b for segment in metadata.value.segments for b in segment.ensemble)
-        await self._retry_store(partial(self.metadata.addresses.prefetch, members))
+        await self._retry_store(partial(self._metadata.addresses.prefetch, members))
         await self._retry_store(partial(self.chooser.resolve_locations, members))
         return metadata, Digester.of(metadata.value, password)
 
@@ -618,8 +631,8 @@ class BookKeeper:
         ledger_id = LedgerId(ledger_id)
         self._require_open()
         self._require_writable()
-        await self._retry_store(partial(self.metadata.ledgers.read, ledger_id))
-        await self.metadata.ledgers.delete(ledger_id, timeout_ms=self.settings.store_patience_ms)
+        await self._retry_store(partial(self._metadata.ledgers.read, ledger_id))
+        await self._metadata.ledgers.delete(ledger_id, timeout_ms=self.settings.store_patience_ms)
 
     # -- closing ---------------------------------------------------------------------------------
 
@@ -656,10 +669,14 @@ class BookKeeper:
 
     def _close_if_forgotten(self) -> None:
         inner = twin(self)
-        self._withdrawals += at_exit(inner.close), when_dropped(self, inner._start_close)
+        self._withdrawals += at_exit(inner.close), when_dropped(self, inner._dropped)
+
+    def _dropped(self) -> None:
+        if not self._has_shared_metadata:
+            self._start_close()
 
     def _start_close(self) -> None:
-        steps = self._end_writers, self.copies.close, self._end_reads, self.pool.close, self.metadata.close
+        steps = self._end_writers, self.copies.close, self._end_reads, self.pool.close, self._metadata.close
         self._ending.start(*steps, self._withdraw)
 
     async def _end_writers(self) -> None:

@@ -17,6 +17,7 @@ from typing import TypeVar
 
 from bkctl.errors import BkctlError, ClientClosedError
 from bkctl.runtime import running_time
+from bkctl.runtime.threads import try_start
 
 T = TypeVar("T")
 Step = Callable[[], Awaitable[object]]
@@ -318,13 +319,39 @@ def _disown_after_fork() -> None:
 process_is_ending = threading.Event()  # set before the objects that are still open are closed
 
 
+def _program_threads() -> list[threading.Thread]:
+    """Return the threads for which Python waits after the main thread has ended."""
+    return [
+        each
+        for each in threading.enumerate()
+        if not (each.daemon or each is threading.main_thread() or isinstance(each, _LastThread))
+    ]
+
+
 def _end_process() -> None:
     """Close what is open on any event loop, unless Python still waits for a thread that may use it."""
-    if all(each.daemon or each is threading.main_thread() for each in threading.enumerate()):
+    if not _program_threads():
         process_is_ending.set()
         with suppress(KeyboardInterrupt, SystemExit):
             for registered in reversed(_exits.copy().values()):
                 registered.close_from_outside()
+
+
+class _LastThread(threading.Thread):
+    """Ends a worker of `multiprocessing`, which runs its finalizers before it waits for its threads."""
+
+    def run(self) -> None:
+        while threads := _program_threads():
+            with suppress(RuntimeError):  # it is still starting
+                threads[0].join()
+        _end_process()
+
+
+def _end_worker() -> None:
+    if _program_threads():
+        try_start(_LastThread(name="bkctl exit", daemon=False))
+    else:
+        _end_process()
 
 
 @cache
@@ -334,7 +361,9 @@ def _watch_multiprocessing_exit(_pid: int) -> None:
     if util is None or util.process.parent_process() is None:
         return
     if sys.modules["multiprocessing"].get_start_method(allow_none=True) != "spawn":
-        util.Finalize(None, _end_process, exitpriority=-sys.maxsize)
+        finalizer = util.Finalize(None, _end_worker, exitpriority=-sys.maxsize)
+        if util.is_exiting() and _program_threads():  # the first client belongs to a late thread
+            finalizer()
 
 
 class _InterpreterExit:

@@ -160,6 +160,17 @@ _ENDS = {
     "end of uvloop": "import uvloop; kept = uvloop.run(write_async()); os._exit(0)",
     "loop that is never closed": "kept = asyncio.new_event_loop().run_until_complete(write_async())",
     "multiprocessing worker": "multiprocessing.get_context('fork').Process(target=write).start()",
+    "multiprocessing worker with a thread pool": """
+        from concurrent.futures import ThreadPoolExecutor
+        pool, kept = ThreadPoolExecutor(), []
+        work = lambda: kept.append(pool.submit(write).result())
+        multiprocessing.get_context("fork").Process(target=work).start()
+    """,
+    "multiprocessing worker with a late thread": """
+        kept = []
+        work = lambda: after_main_thread(lambda: kept.append(write()))
+        multiprocessing.get_context("fork").Process(target=work).start()
+    """,
     "second asyncio.run": """
         from bkctl.errors import ClientClosedError
         bk, logs, *writers = asyncio.run(write_async())
@@ -213,6 +224,23 @@ def test_acknowledged_data_is_visible_after_the_exit(uri: str, end: str) -> None
     with BlockingBookKeeper(uri) as client, BlockingLogNamespace(uri) as logs:
         assert client.open_ledger_no_recovery(ledger_id).last_add_confirmed == 9
         assert len(list(logs.reader(f"stream-{ledger_id}"))) == 10
+
+
+def test_the_metadata_session_outlives_a_dropped_client(uri: str) -> None:
+    program = """
+    import asyncio
+    from bkctl.client import BookKeeper
+
+    async def main():
+        metadata = (await BookKeeper.connect(URI)).metadata
+        for _ in range(100):  # more iterations of the loop than a close needs
+            assert await metadata.tree.children(metadata.root)
+            await asyncio.sleep(0)
+        print("done")
+
+    asyncio.run(main())
+    """
+    _run(uri, program)
 
 
 def test_a_handler_that_precedes_the_import_can_use_a_client(uri: str) -> None:

@@ -30,7 +30,7 @@ _PIPELINING = {"send", "writable", "wait_writable"}  # a blocking add waits
 _OF_CHANNELS = {"add_failed", "adds_stored", "channel_lost"}
 # Each asyncio class, its blocking form, and the names that need none: constructors and internal callbacks.
 FORMS = [
-    (BookKeeper, BlockingBookKeeper, {"connect", "over", "reused_ids"}),
+    (BookKeeper, BlockingBookKeeper, {"connect", "over", "metadata", "reused_ids"}),
     (client.LedgerWriter, client.BlockingLedgerWriter, _PIPELINING | _OF_CHANNELS),
     (client.LedgerWriterAdv, client.BlockingLedgerWriterAdv, _PIPELINING | _OF_CHANNELS),
     (client.LedgerReader, client.BlockingLedgerReader, {"follow"}),
