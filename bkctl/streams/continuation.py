@@ -29,7 +29,7 @@ class Continuation:
         self._stopped = asyncio.Event()
 
     def tolerates(self, error: BaseException) -> bool:
-        """Return whether the writer continues after `error`. If so, an outage begins or goes on."""
+        """Return whether the writer continues after `error`. If so, an outage begins or continues."""
         if not self._limit_s or self._stopped.is_set() or not is_transient(error):
             return False
         if self._outage is None:
