@@ -64,13 +64,13 @@ _CLOCK_S = 1_800_000_000
 class Process:
     """A program with its own session and namespace handle."""
 
-    def __init__(self, simulation: "Simulation", patience_ms: int | None = None) -> None:
+    def __init__(self, simulation: "Simulation", open_timeout_ms: int | None = None) -> None:
         self.loop = SimLoop(simulation.world)
         simulation.clocks.assign(self.loop)
         with self.loop.running():
             self.tree = LogTree(simulation.world, simulation.store, self.loop)
             self.client = client = SimClient(simulation.ledgers, self.loop)
-            client.settings.store_patience_ms = patience_ms
+            client.settings.store_patience_ms = open_timeout_ms
             client.metadata = SimpleNamespace(registration=None, tree=self.tree)
             binding = Binding("here", "/ledgers")
             self.logs = LogNamespace(client, self.tree, "/logs", binding, LedgerShape())  # type: ignore[arg-type]
@@ -275,14 +275,14 @@ class Simulation:
         self.world.after(int(self.random.random() * 300 * MS), lambda: self.trouble(process))
 
     def start(
-        self, program: Callable[[Process], Coroutine[Any, Any, None]], patience_ms: int | None = None
+        self, program: Callable[[Process], Coroutine[Any, Any, None]], open_timeout_ms: int | None = None
     ) -> Process:
-        process = Process(self, patience_ms)
+        process = Process(self, open_timeout_ms)
         process.run(program)
         return process
 
     def start_writer(self) -> Process:
-        """Start a writing process. With little patience, every lost message is an outage of the store."""
+        """Start a writing process. With a short timeout, every lost message is an outage of the store."""
         return self.start(self.write, self.random.choice((None, 10)) if self.has_outages else None)
 
     def _contest(self) -> None:
@@ -438,7 +438,7 @@ class Simulation:
         for who, given in self.given.items():
             there = [payload for payload in first if payload.startswith(who + b"/")]
             assert there == given[: len(there)], f"S4: of writer {who!r} there are {there}"
-            assert len(there) <= self.superseded.get(who, len(given)), f"S11: writer {who!r} went on"
+            assert len(there) <= self.superseded.get(who, len(given)), f"S11: writer {who!r} continued"
         for record in self.readers[0]:
             assert record.txid == self.txids.get(record.payload, record.txid), f"S9: {record}"
         assert not self.writing, f"S10: the writers {list(self.writing.values())} still wait"
