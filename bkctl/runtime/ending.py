@@ -5,11 +5,13 @@
 
 import asyncio
 import atexit
+import gc
 import logging
 import os
 import sys
 import threading
 import weakref
+from collections import OrderedDict
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import suppress
 from functools import cache, partial
@@ -226,13 +228,29 @@ def when_dropped(
         if not sys.is_finalizing() and pid == os.getpid():
             watched.pop(key, None)
             with suppress(RuntimeError):  # the loop is closed
-                loop.call_soon_threadsafe(callback)
+                loop.call_soon_threadsafe(_after_collection, callback)
 
     watched[key] = weakref.ref(handle, dropped)
     return partial(watched.pop, key, None)
 
 
 _watched: dict[asyncio.AbstractEventLoop, dict[object, object]] = {}
+
+# The collector moves its current phase to the end. A callback in Python could swallow a KeyboardInterrupt.
+_collector_phases = OrderedDict.fromkeys(("start", "stop"))
+gc.callbacks.append(_collector_phases.move_to_end)  # type: ignore[arg-type]  # its second argument is true
+
+
+def _after_collection(callback: Callable[[], object]) -> None:
+    """Call `callback` once no thread collects garbage, because a `__del__` may still use the handle."""
+    try:
+        is_collecting = next(reversed(_collector_phases)) == "start"
+    except RuntimeError:  # the phase has just changed
+        is_collecting = True
+    if is_collecting:
+        asyncio.get_running_loop().call_later(_POLL_S, _after_collection, callback)
+    else:
+        callback()
 
 
 def _forget_closed_loops() -> None:

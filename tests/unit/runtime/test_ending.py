@@ -1,6 +1,7 @@
 """An end runs once and to completion, within its time limits."""
 
 import asyncio
+import gc
 import random
 from functools import partial
 
@@ -90,3 +91,24 @@ async def test_a_twin_shares_the_state_but_not_the_lifetime() -> None:
     del handle
     await asyncio.sleep(0)
     assert not inner.is_set()
+
+
+async def test_a_finalizer_in_a_cycle_can_still_use_a_dropped_handle() -> None:
+    loop, ended, seen = asyncio.get_running_loop(), asyncio.Event(), []
+
+    class Owner:
+        def __del__(self) -> None:
+            asyncio.run_coroutine_threadsafe(asyncio.sleep(0), loop).result()  # like a blocking write
+            seen.append(ended.is_set())
+
+    gc.disable()  # a collection on the loop's own thread would wait for itself
+    try:
+        owner = Owner()
+        owner.cycle = owner
+        when_dropped(owner, ended.set)
+        del owner
+        await asyncio.to_thread(gc.collect, 0)
+    finally:
+        gc.enable()
+    await ended.wait()
+    assert seen == [False]
