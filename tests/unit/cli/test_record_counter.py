@@ -15,7 +15,7 @@ async def test_open_segments_are_unknown_after_one_timeout_and_others_are_still_
             await asyncio.Event().wait()
         return 7
 
-    counter, loop = RecordCounter(3), asyncio.get_running_loop()
+    counter, loop = RecordCounter(1), asyncio.get_running_loop()
     start_s = loop.time()
     for completed, expected in (False, None), (False, None), (True, 7):
         records, error = await counter.count(
