@@ -20,7 +20,7 @@ class Continuation:
 
     def __init__(self, name: str, limit_s: float, give_up: Callable[[BkctlError], None]) -> None:
         self._name = name
-        self._limit_s = limit_s
+        self.limit_s = limit_s
         self._give_up: Callable[[BkctlError], None] | None = give_up
         self._loop = asyncio.get_running_loop()
         self._outage: Outage | None = None
@@ -30,12 +30,12 @@ class Continuation:
 
     def tolerates(self, error: BaseException) -> bool:
         """Return whether the writer continues after `error`. If so, an outage begins or continues."""
-        if not self._limit_s or self._stopped.is_set() or not is_transient(error):
+        if not self.limit_s or self._stopped.is_set() or not is_transient(error):
             return False
         if self._outage is None:
             log.warning("stream %s: writing is interrupted, and will be retried: %s", self._name, error)
             self._outage = Outage(error, self._loop.time())
-            self._expire_within(self._limit_s)
+            self._expire_within(self.limit_s)
         else:
             log.debug("stream %s: writing is still interrupted: %s", self._name, error)
             self._outage.cause = error
@@ -78,7 +78,7 @@ class Continuation:
 
     def shorten(self, limit_s: float) -> None:
         """Wait at most `limit_s` for the rest of the current outage, and for any later one."""
-        self._limit_s = min(self._limit_s, limit_s)
+        self.limit_s = min(self.limit_s, limit_s)
         if self._outage is not None and not self._stopped.is_set():
             self._expire_within(limit_s)
 

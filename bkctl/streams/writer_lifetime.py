@@ -109,6 +109,8 @@ class WriterLifetime:
     async def _await_finish(self) -> None:
         """Wait for the sender, until an outage of the store has stalled it for `open_timeout_ms`."""
         sender, timeout_ms = self.sender, self._store_timeout_ms
+        if timeout_ms is not None:  # a continuing writer may tolerate more
+            timeout_ms = max(timeout_ms, round(min(sender.continuation.limit_s, self._limit_s) * 1000))
         while sender.error is None:
             try:
                 async with running_time.timeout(None if timeout_ms is None else timeout_ms / 1000):
