@@ -172,7 +172,12 @@ class StreamLedgers:
         """
         await self.allocate()
         assert self._allocated is not None
-        reader = await self._client.open_ledger_no_recovery(self._allocated.ledger_id, self._shape.password)
+        ledger_id = self._allocated.ledger_id
+        try:
+            reader = await self._client.open_ledger_no_recovery(ledger_id, self._shape.password)
+        except NoSuchLedgerOnMetadataServerError:
+            await self._require_unchanged()  # a successor deletes the unused ledger
+            raise
         await reader.close()
 
     # -- segments ------------------------------------------------------------------------------------

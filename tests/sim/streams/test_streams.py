@@ -18,6 +18,12 @@ def test_readers_see_one_sequence_and_nothing_acknowledged_is_missing(seeds: ran
         run(seed)
 
 
+@pytest.mark.system
+@pytest.mark.parametrize("seed", [62, 2761], ids=["a short open timeout", "a successor deletes its ledger"])
+def test_a_continuing_writer_ends_only_with_a_takeover(seed: int) -> None:
+    run(seed)
+
+
 @pytest.mark.long
 def test_the_same_with_more_seeds() -> None:
     covered: Counter[str] = Counter()
