@@ -3,7 +3,7 @@
 from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
-from bkctl.client.arguments import TIMEOUT_S, checked, optional
+from bkctl.client.arguments import TEXT, TIMEOUT_S, checked, list_of, optional
 from bkctl.operations.api.base import AdminBase
 from bkctl.operations.bookies.common import parse_bookie_id
 
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from bkctl.operations.status.health import ClusterHealth
 
 
-@checked(within_s=optional(TIMEOUT_S))
+@checked(mute=optional(list_of(TEXT), ()), within_s=optional(TIMEOUT_S))
 class StatusOperations(AdminBase):
     """Operations that read the state of a cluster."""
 
