@@ -35,6 +35,7 @@ SAYS = {
     "docs/library/streams.md 2": "another writer has taken over stream elected\n",
     "docs/library/streams.md 3": "b'one'\nb'two'\n",
     "docs/library/streams.md 4": "b'one'\nb'two'\nb'three'\n",
+    "docs/library/streams.md 5": "eu/orders b'one'\n",
     "docs/library/statistics.md 1": " ms\n100\n",
     "README.md 1": "999 b'entry 999'\n",
     "docs/library/admin.md 1": "under-replicated: 0\nbookie-1 0\nbookie-2 0\nbookie-3 0\nbookie-4 0\n",

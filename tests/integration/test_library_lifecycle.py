@@ -166,7 +166,7 @@ with BlockingBookKeeper(uri) as bk, bk.create_ledger(**one) as ledger:
 
 @pytest.mark.parametrize(
     "options",
-    [{"password": "x"}, {"custom_metadata": {"a": "b"}}, {"digest_type": "crc32"}, {"ledger_id": "3"}],
+    [{"password": "x"}, {"custom_metadata": {"a": "b"}}, {"digest_type": "md5"}, {"ledger_id": "3"}],
     ids=str,
 )
 def test_text_in_the_wrong_place_names_the_argument(uri: str, options: Any) -> None:

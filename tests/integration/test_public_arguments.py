@@ -72,6 +72,12 @@ async def prepare(argument, subjects):
             await admin.export_ledger_metadata(0, values["file"])
         if method.startswith(("create", "plan_metadata_import")):
             await client.delete_ledger(0)
+    if method == "import_ledgers":
+        async with await client.create_ledger() as ledger:
+            await ledger.add(b"entry")
+        await admin.export_ledgers([ledger.ledger_id], values["file"])
+        await client.delete_ledger(ledger.ledger_id)
+        values["source"] = values["file"]
     plans = {
         "decommission": lambda: admin.plan_decommission("gone"),
         "recover_bookies": lambda: admin.plan_recovery("gone"),

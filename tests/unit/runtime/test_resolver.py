@@ -174,6 +174,7 @@ def test_no_other_module_looks_up_names():
         used = {node.attr for node in nodes if isinstance(node, ast.Attribute)}
         imported = {node.name for node in nodes if isinstance(node, ast.alias)}
         called = {getattr(node.func, "id", "") for node in nodes if isinstance(node, ast.Call)}
-        if names := LOOKUPS & (used | imported & called):
+        bases = {getattr(base, "id", "") for node in nodes for base in getattr(node, "bases", ())}
+        if names := LOOKUPS & (used | imported & (called | bases)):
             found[str(path.relative_to(package))] = names
     assert found == GIVEN_ADDRESSES
