@@ -221,7 +221,9 @@ def _fields(records: "Sequence[LogRecord]", lengths: list[int]) -> dict[str, lis
 
 class _RowSink(PayloadRowSink["LogRecord"]):
     def __init__(self, *, hexadecimal: bool) -> None:
-        super().__init__("LogRecordList", _COLUMNS, _fields, hexadecimal=hexadecimal, empty="no records")
+        super().__init__(
+            "LogRecordList", _COLUMNS, _fields, hexadecimal=hexadecimal, empty="no confirmed records"
+        )
 
 
 _Sink = RawPayloadSink["LogRecord"] | _RowSink
