@@ -19,6 +19,7 @@ TESTS = {
     "prompt-toolkit": "integration/test_repl.py::test_keys_and_commands_work_without_a_cluster",
     "protobuf": "golden/test_vectors_metadata.py",
     "psutil": "unit/localcluster/test_process_table.py",
+    "python-socks": "unit/runtime/test_socks.py",
     "pyyaml": "unit/cli/test_render.py",
     "rich": "unit/cli/test_render.py",
     "rocksdict": "golden/test_index_shell.py",
