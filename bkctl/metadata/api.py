@@ -22,14 +22,21 @@ five times as long.
 
 import abc
 import enum
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, NamedTuple
+from functools import partial
+from typing import TYPE_CHECKING, NamedTuple, TypeVar, cast
 
 from bkctl.errors import BadVersionError, NodeExistsError, NoNodeError
 
 if TYPE_CHECKING:
     from bkctl.metadata.outage import Outage
+    from bkctl.metadata.scan import Pace
+
+T = TypeVar("T")
+
+ITEMS_AT_ONCE = 128
+"""How many items to work on concurrently if each needs its own requests. Plain reads use `scan` instead."""
 
 ANY_VERSION = -1
 UNKNOWN = -1
@@ -190,6 +197,11 @@ class MetadataTree(abc.ABC):
     def outage(self) -> "Outage":
         """The tracker in which drivers and callers record when the store becomes unavailable or recovers."""
 
+    @property
+    @abc.abstractmethod
+    def pace(self) -> "Pace":
+        """The measured round-trip time, and the window that the scans of this session share."""
+
     @abc.abstractmethod
     async def connected(self) -> None:
         """Wait until this session or a later one is connected.
@@ -217,7 +229,8 @@ class MetadataTree(abc.ABC):
     async def get_many(self, paths: Sequence[str]) -> list[Node | None]:
         """Read up to 999 nodes in few round trips, with None for each missing one.
 
-        The result is not a snapshot. Any other error of a node is raised, as `get` raises it.
+        The result is not a snapshot. Any other error of a node is raised, as `get` raises it. For more
+        than a few nodes, use `scan`.
         """
 
     @abc.abstractmethod
@@ -239,18 +252,13 @@ class MetadataTree(abc.ABC):
         still arrive.
         """
 
+    @abc.abstractmethod
     async def descendants(self, path: str, depth: int, start: str = "") -> list[str]:
         """Return the paths that are exactly `depth` levels below `path`, in no particular order.
 
         The result has every node that existed during the whole call, even if an ancestor is missing. `start`
         is a path at that depth; those that precede it may be omitted.
         """
-        paths = [path]
-        for _ in range(depth):
-            parents, paths = paths, []
-            for parent in parents:
-                paths += [f"{parent.removesuffix('/')}/{name}" for name in await self.child_names(parent)]
-        return paths
 
     @abc.abstractmethod
     async def create(
@@ -284,6 +292,19 @@ class MetadataTree(abc.ABC):
     @abc.abstractmethod
     async def sync(self, path: str) -> None:
         """Ensure that later reads in this session see everything that was committed before the call."""
+
+    async def in_order(self, *reads: Callable[[], Awaitable[T]]) -> list[T]:
+        """Return the results of reads, of which the store executes each after the one before.
+
+        A driver whose store keeps the order of requests needs only one round trip. So only the first request
+        of a read is certain to precede the next read, and a read must be safe to repeat.
+        """
+        return [await read() for read in reads]
+
+    async def after_sync(self, path: str, read: Callable[[], Awaitable[T]]) -> T:
+        """Return the result of `read`, which sees everything that was committed before the call."""
+        steps: list[Callable[[], Awaitable[object]]] = [partial(self.sync, path), read]
+        return cast("T", (await self.in_order(*steps))[1])
 
     async def get_if_exists(self, path: str) -> Node | None:
         """Read a node, or return None if it is missing."""

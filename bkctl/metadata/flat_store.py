@@ -12,14 +12,14 @@ from contextlib import suppress
 from bkctl.errors import NodeExistsError
 from bkctl.formats.ledger_path import LONG_SHAPE, SHORT_SHAPE
 from bkctl.metadata.api import MetadataTree, Op
-from bkctl.runtime.batches import batched
+from bkctl.metadata.scan import scan_nodes
+from bkctl.runtime.tasks import together
 
 DEPTH_IN_USE = 7
 """The deepest level below a cluster's root that is in use. It holds the under-replication markers."""
 
 _DEPTH_MAX = 64
 _PATHS_PER_ITERATION = 2_000
-_READS_AT_ONCE = 500
 
 log = logging.getLogger(__name__)
 
@@ -64,11 +64,11 @@ class Outline:
 async def read_outline(tree: MetadataTree, root: str) -> Outline:
     """List all nodes below a cluster's root in a flat store."""
     outline = Outline(root)
-    for depth in range(1, _DEPTH_MAX):
-        paths = await tree.descendants(root, depth)
-        if not paths and depth >= DEPTH_IN_USE:
-            break
-        await outline.add(paths)
+    levels = list(await together(*(tree.descendants(root, depth + 1) for depth in range(DEPTH_IN_USE))))
+    while levels[-1] and len(levels) + 1 < _DEPTH_MAX:
+        levels.append(await tree.descendants(root, len(levels) + 1))
+    while levels:
+        await outline.add(levels.pop(0))
     return outline
 
 
@@ -80,17 +80,12 @@ async def missing_parents(tree: MetadataTree, root: str, *, thorough: bool) -> l
     """
     if not tree.is_flat:
         return []
-    outline, missing = Outline(root), []
-    for shape in (SHORT_SHAPE, LONG_SHAPE):
-        for depth in range(len(shape.digits) - 1, len(shape.digits) + thorough):
-            paths = await tree.descendants(root, depth)
-            await outline.add([path for path in paths if path[len(root) + 1].isdigit()])
-    parents = sorted(outline.parents())
-    for batch in batched(parents, _READS_AT_ONCE):
-        missing += [
-            path for path, node in zip(batch, await tree.get_many(batch), strict=True) if node is None
-        ]
-    return missing
+    outline = Outline(root)
+    depths = [len(shape.digits) + step for shape in (SHORT_SHAPE, LONG_SHAPE) for step in range(-1, thorough)]
+    for paths in await together(*(tree.descendants(root, depth) for depth in depths)):
+        await outline.add([path for path in paths if path[len(root) + 1].isdigit()])
+    groups = scan_nodes(tree, sorted(outline.parents()))
+    return [path async for group in groups for path, node in group if node is None]
 
 
 async def create_missing_parents(tree: MetadataTree, root: str) -> None:

@@ -5,8 +5,16 @@ Source: upstream AbstractZkLedgerManager.
 
 import asyncio
 import shlex
-from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from collections.abc import (
+    AsyncGenerator,
+    AsyncIterable,
+    AsyncIterator,
+    Callable,
+    Iterable,
+    Iterator,
+    Sequence,
+)
+from contextlib import AsyncExitStack, aclosing, contextmanager, suppress
 from dataclasses import replace
 from functools import cached_property, partial
 from heapq import merge
@@ -31,8 +39,10 @@ from bkctl.formats.ledger_path import ManagerType, Shape, check_creatable, ledge
 from bkctl.metadata.api import ANY_VERSION, MetadataTree, Node, Watcher
 from bkctl.metadata.flat_store import Outline
 from bkctl.metadata.retry import STORE_UNAVAILABLE, RetryPolicy
+from bkctl.metadata.scan import Listing, read_nodes, scan_children, scan_keys
 from bkctl.metadata.watcher import WatchTasks
 from bkctl.runtime.batches import batched
+from bkctl.runtime.tasks import together
 from bkctl.types import LedgerId, LedgerMetadata, Versioned
 
 if TYPE_CHECKING:
@@ -40,7 +50,8 @@ if TYPE_CHECKING:
 
 _NAMES_AT_ONCE = 1_000  # node names per batch, which occupy the event loop for 1 to 2 ms
 _SORTED_AT_ONCE = 10_000
-_READS_AT_ONCE = 128  # in one round trip to the store
+_UNCOUNTED_PARENTS = 4  # of a level; they are assumed to be full, which saves small clusters a round trip
+_SAMPLED_PARENTS = 256  # of a level, for an estimate
 _DECODES_PER_ITERATION = 64  # ledgers to decode before yielding to the event loop
 _UNDO_MS = 2_000  # how long a cancellation may be delayed
 _RETRIES = 2  # for a create or delete whose response was lost, in addition to the caller's timeout
@@ -163,24 +174,27 @@ class LedgerManager:
         stat = await self._tree.exists(self._path(ledger_id))
         return stat is not None and (stat.mtime_ms is None or stat.mtime_ms >= since_ms)
 
-    async def read_many(self, ledger_ids: Sequence[LedgerId]) -> AsyncIterator[list[LedgerResult]]:
-        """Yield (ledger id, metadata) in batches, in the order of `ledger_ids`.
+    async def read_many(
+        self, ledger_ids: Sequence[LedgerId] | AsyncIterable[Sequence[LedgerId]]
+    ) -> AsyncGenerator[list[LedgerResult]]:
+        """Yield (ledger id, metadata) in batches, in the order of `ledger_ids`, which may arrive in groups.
 
         For a missing or corrupt ledger, a NoSuchLedgerOnMetadataServerError or MetadataSerializationError
         takes the place of the metadata.
         """
         from bkctl.formats.bulk_metadata import TYPES, decode_ledger
 
-        for batch in batched(ledger_ids, _READS_AT_ONCE):
-            nodes = await self._tree.get_many(ledger_paths(self._root, self._manager, batch))
-            for pairs in batched(zip(batch, nodes, strict=True), _DECODES_PER_ITERATION):
-                yield [
-                    (ledger_id, metadata)
-                    if node is not None and (metadata := decode_ledger(node.data, node.stat.ctime_ms, TYPES))
-                    else self._found(ledger_id, node)
-                    for ledger_id, node in pairs
-                ]
-                await asyncio.sleep(0)
+        paths_of = partial(ledger_paths, self._root, self._manager)
+        async with aclosing(scan_keys(self._tree, ledger_ids, paths_of)) as groups:
+            async for group in groups:
+                for pairs in batched(group, _DECODES_PER_ITERATION):
+                    yield [
+                        (ledger_id, found)
+                        if node is not None and (found := decode_ledger(node.data, node.stat.ctime_ms, TYPES))
+                        else self._found(ledger_id, node)
+                        for ledger_id, node in pairs
+                    ]
+                    await asyncio.sleep(0)
 
     def _found(self, ledger_id: LedgerId, node: Node | None) -> LedgerResult:
         if node is None:
@@ -246,9 +260,9 @@ class LedgerManager:
         await self._tree.delete(path, ANY_VERSION)
 
     async def ranges(
-        self, stray: Callable[[str], None] | None = None, *, first: int = 0
-    ) -> AsyncIterator[list[LedgerId]]:
-        """Yield all ledger ids from `first` on, in ascending, disjoint, non-empty batches.
+        self, stray: Callable[[str], None] | None = None, *, first: int = 0, newest_first: bool = False
+    ) -> AsyncGenerator[list[LedgerId]]:
+        """Yield all ledger ids from `first` on, in non-empty batches, ascending unless `newest_first`.
 
         The listing contains every ledger that existed for its whole duration, but it is valid only if it runs
         to completion. A caller that deletes data of unlisted ledgers must wait for the end.
@@ -261,28 +275,76 @@ class LedgerManager:
             MetadataLostError: the cluster has been deleted or replaced.
             CorruptDataError: there is a stray node, and `stray` is not set.
         """
-        await self._tree.sync(self._root)  # once suffices, because a session's reads never go back in time
-        await self._require_same_cluster()
-        last_id = -1
-        for shape in self._manager.shapes:
-            outline = await self._outline(shape, first) if self._tree.is_flat else None
-            async for ledger_ids in self._walk(shape, self._root, "", stray or _reject_stray, first, outline):
-                if ledger_ids[0] <= last_id:
-                    raise CorruptDataError(f"ledger {ledger_ids[0]} is listed after ledger {last_id}")
-                last_id = ledger_ids[-1]
-                yield ledger_ids
+        # One sync suffices, because a session's reads never go back in time.
+        _, top = await self._tree.after_sync(
+            self._root, lambda: together(self._require_same_cluster(), self._list_root())
+        )
+        walk = _Walk(self._tree, self._root, self._manager, stray or _reject_stray, first, newest_first)
+        step, last_id = -1 if newest_first else 1, None
+        shapes = list(self._manager.shapes[::step])
+        while shapes:
+            shape = shapes.pop(0)
+            async with aclosing(walk.ledger_ids(shape, list(top) if shapes else top)) as batches:
+                async for ledger_ids in batches:
+                    if last_id is not None and (ledger_ids[0] - last_id) * step <= 0:
+                        raise CorruptDataError(f"ledger {ledger_ids[0]} is listed after ledger {last_id}")
+                    last_id = ledger_ids[-1]
+                    yield ledger_ids
         await self._require_same_cluster()
 
-    async def scan(self, stray: Callable[[str], None] | None = None) -> AsyncIterator[list[LedgerResult]]:
-        """Yield the metadata of all ledgers in groups, in ascending order of their ids.
+    async def scan(
+        self,
+        stray: Callable[[str], None] | None = None,
+        *,
+        first: int = 0,
+        newest_first: bool = False,
+        select: Callable[[list[LedgerId]], Sequence[LedgerId]] = list,
+    ) -> AsyncGenerator[list[LedgerResult]]:
+        """Yield the metadata of all ledgers in groups, in the order of `ranges`.
 
         A ledger that is corrupt, or that was deleted after it was listed, has its error in place of its
-        metadata, as in `read_many`. `stray`, the guarantees and the errors are those of `ranges`: the scan is
+        metadata, as in `read_many`. `select` receives each listed batch, ahead of the results, and returns
+        the ids to read. The other arguments, the guarantees and the errors are those of `ranges`: the scan is
         complete only if it ends without an exception.
         """
-        async for ledger_ids in self.ranges(stray):
-            async for group in self.read_many(ledger_ids):
+        async with (
+            aclosing(self.ranges(stray, first=first, newest_first=newest_first)) as listed,
+            aclosing(select(ledger_ids) async for ledger_ids in listed) as selected,
+            aclosing(self.read_many(selected)) as groups,
+        ):
+            async for group in groups:
                 yield group
+        await self._require_same_cluster()  # the listing has ended before the last read
+
+    async def estimate_count(self) -> int:
+        """Return the approximate number of ledgers, from the child counts of a sample of their parents.
+
+        A flat store keeps no counts, so a few parents are listed there.
+        """
+        if self._manager is ManagerType.FLAT and not self._tree.is_flat:
+            stat = await self._tree.exists(self._root)
+            return 0 if stat is None else stat.child_count
+        top = Listing(self._root, await self._tree.child_names(self._root), None)
+        return round(sum(await together(*(self._estimate(shape, top) for shape in self._manager.shapes))))
+
+    async def _estimate(self, shape: Shape, top: Listing) -> float:
+        listings, scale, last = [top], 1.0, len(shape.digits) - 1
+        for depth in range(last):
+            paths = sorted(
+                f"{at}/{piece}" for at, names, _ in listings for piece in shape.pieces(depth, names)
+            )
+            if not paths:
+                return 0
+            has_counts = depth == last - 1 and not self._tree.is_flat
+            size = min(len(paths), _SAMPLED_PARENTS if has_counts else _UNCOUNTED_PARENTS)
+            sample = [paths[(2 * number + 1) * len(paths) // (2 * size)] for number in range(size)]
+            scale *= len(paths) / size
+            if has_counts:
+                return scale * sum(
+                    node.stat.child_count for node in await read_nodes(self._tree, sample) if node
+                )
+            listings = [listing async for listing in scan_children(self._tree, sample)]
+        return scale * sum(len(shape.pieces(last, listing.names)) for listing in listings)
 
     async def watch(self, ledger_id: LedgerId, listener: LedgerListener) -> Callable[[], None]:
         """Call `listener` with the metadata now and after every change, even across lost sessions.
@@ -384,76 +446,12 @@ class LedgerManager:
                 return
             parent = parent.rpartition("/")[0]
 
-    async def _outline(self, shape: Shape, first: int) -> Outline:
-        """List the level of a flat store that holds the ledgers of `shape`, whose parents may be missing."""
-        outline = Outline(self._root)
-        if first < 10**shape.total_digits:
-            start = f"{self._root}/{shape.relative_path(first)}" if first > 0 else ""
-            await outline.add(await self._tree.descendants(self._root, len(shape.digits), start))
-        return outline
-
-    async def _walk(
-        self,
-        shape: Shape,
-        path: str,
-        digits: str,
-        stray: Callable[[str], None],
-        first: int,
-        outline: Outline | None,
-    ) -> AsyncIterator[list[LedgerId]]:
-        """Yield the batches of ledger ids below `path`. `digits` is the id prefix that `path` encodes."""
-        depth = path.count("/", len(self._root))
+    async def _list_root(self) -> list[str]:
+        """Return the names below the root. A walk in a flat store does not need them."""
         try:
-            names = outline.children(path) if outline else (await self._tree.children(path))[0]
+            return [] if self._tree.is_flat else (await self._tree.children(self._root))[0]
         except NoNodeError:
-            if depth == 0:
-                raise MetadataLostError(f"{path} is gone from the metadata store") from None
-            return  # a concurrent deletion has pruned it
-        async for batch in _in_order(names):
-            pieces = shape.pieces(depth, batch)
-            for name in self._strays(depth, batch, pieces):
-                stray(f"{path}/{name}")
-            if depth < len(shape.digits) - 1:
-                for piece in pieces:
-                    if int((digits + piece).ljust(shape.total_digits, "9")) < first:
-                        continue
-                    async for ledger_ids in self._walk(
-                        shape, f"{path}/{piece}", digits + piece, stray, first, outline
-                    ):
-                        yield ledger_ids
-            elif pieces:
-                ledger_ids = self._canonical_ledgers(path, digits, pieces, stray)
-                if ledger_ids[-1:] and ledger_ids[-1] >= first:
-                    yield [ledger_id for ledger_id in ledger_ids if ledger_id >= first]
-
-    def _canonical_ledgers(
-        self, path: str, digits: str, pieces: list[str], stray: Callable[[str], None]
-    ) -> list[LedgerId]:
-        """Return the ledgers whose nodes are at their canonical paths, and report the others as stray."""
-        ledger_ids = cast("list[LedgerId]", [int(digits + piece[1:]) for piece in pieces])
-        ends = (ledger_ids[0], pieces[0]), (ledger_ids[-1], pieces[-1])
-        if all(self._path(ledger_id) == f"{path}/{piece}" for ledger_id, piece in ends):
-            return ledger_ids
-        kept = []
-        for ledger_id, piece in zip(ledger_ids, pieces, strict=True):
-            if self._path(ledger_id) == f"{path}/{piece}":
-                kept.append(ledger_id)
-            else:
-                stray(f"{path}/{piece}")
-        return kept
-
-    def _strays(self, depth: int, names: list[str], pieces: list[str]) -> list[str]:
-        """Return the names that are not ledgers.
-
-        At the root, only names that resemble ledgers are checked.
-        """
-        if len(names) == len(pieces):
-            return []
-        return [
-            name
-            for name in sorted(set(names).difference(pieces))
-            if depth > 0 or (self._manager is ManagerType.FLAT and name[:1] == "L" and name[1:].isdigit())
-        ]
+            raise MetadataLostError(f"{self._root} is gone from the metadata store") from None
 
     async def _require_same_cluster(self) -> None:
         # A flat store lists no keys, and reports no error, if the cluster is gone or a range is misread.
@@ -471,17 +469,152 @@ class LedgerManager:
             raise MetadataLostError(f"{self._root} now holds a different cluster (INSTANCEID changed)")
 
 
-async def _in_order(names: list[str]) -> AsyncIterator[list[str]]:
+class _Walk:
+    """One listing of the ledger hierarchy. Each level is a scan that feeds the scan of the next level."""
+
+    def __init__(
+        self,
+        tree: MetadataTree,
+        root: str,
+        manager: ManagerType,
+        stray: Callable[[str], None],
+        first: int,
+        newest_first: bool,
+    ) -> None:
+        self._tree, self._root, self._manager = tree, root, manager
+        self._stray, self._first, self._newest_first = stray, first, newest_first
+        self._path = partial(ledger_path, root, manager)
+
+    async def ledger_ids(self, shape: Shape, top: list[str]) -> AsyncGenerator[list[LedgerId]]:
+        """Yield the ids that have paths of `shape`. `top` has the names below the root, and is emptied."""
+        outline = await self._outline(shape) if self._tree.is_flat else None
+
+        async def root() -> AsyncGenerator[Listing]:
+            yield Listing(self._root, outline.children(self._root) if outline else top, None)
+
+        async with AsyncExitStack() as levels:
+            listings = root()
+            for depth in range(len(shape.digits) - 1):
+                below = self._next_level(shape, depth, listings, outline)
+                listings = await levels.enter_async_context(aclosing(below))
+            async for path, pieces in self._pieces(shape, len(shape.digits) - 1, listings):
+                if ledger_ids := [each for each in self._canonical(path, pieces) if each >= self._first]:
+                    yield ledger_ids
+
+    async def _outline(self, shape: Shape) -> Outline:
+        """List the level of a flat store that holds the ledgers of `shape`, whose parents may be missing."""
+        outline = Outline(self._root)
+        if self._first < 10**shape.total_digits:
+            start = f"{self._root}/{shape.relative_path(self._first)}" if self._first > 0 else ""
+            await outline.add(await self._tree.descendants(self._root, len(shape.digits), start))
+        return outline
+
+    async def _pieces(
+        self, shape: Shape, depth: int, listings: AsyncIterable[Listing]
+    ) -> AsyncIterator[tuple[str, list[str]]]:
+        """Yield each parent with sorted batches of its valid names, and report the other names as stray."""
+        async for path, names, _ in listings:
+            async for batch in _in_order(names, reverse=self._newest_first):
+                pieces = shape.pieces(depth, batch)
+                for name in self._strays(depth, batch, pieces):
+                    self._stray(f"{path}/{name}")
+                if pieces:
+                    yield path, pieces
+
+    async def _next_level(
+        self, shape: Shape, depth: int, listings: AsyncIterable[Listing], outline: Outline | None
+    ) -> AsyncGenerator[Listing]:
+        """Yield the listings of the children in `listings`. One that a deletion has pruned is empty."""
+        groups = (
+            [f"{path}/{piece}" for piece in pieces if self._last_id(shape, f"{path}/{piece}") >= self._first]
+            async for path, pieces in self._pieces(shape, depth, listings)
+        )
+        if outline is not None:
+            async for paths in groups:
+                for path in paths:
+                    yield Listing(path, outline.children(path), None)
+            return
+        counts: dict[str, int] = {}
+        async with (
+            aclosing(self._counted(groups, 10 ** shape.digits[depth + 1], counts)) as parents,
+            aclosing(scan_children(self._tree, parents, counts.pop)) as found,
+        ):
+            async for listing in found:
+                yield listing
+
+    async def _counted(
+        self, groups: AsyncIterator[list[str]], full: int, counts: dict[str, int]
+    ) -> AsyncGenerator[str]:
+        """Yield each parent after storing its child count in `counts`.
+
+        Earlier listings cannot predict it, because nearly empty old parents precede full new ones.
+        """
+        paths: list[str] | None = []
+        for _ in range(_UNCOUNTED_PARENTS):
+            while not paths:
+                if (paths := await anext(groups, None)) is None:
+                    return
+            counts[paths[0]] = full
+            yield paths.pop(0)
+
+        async def remaining() -> AsyncIterator[list[str]]:
+            yield paths or []
+            async for group in groups:
+                yield group
+
+        async with aclosing(scan_keys(self._tree, remaining(), list)) as found:
+            async for pairs in found:
+                for path, node in pairs:
+                    counts[path] = 0 if node is None else node.stat.child_count
+                    yield path
+
+    def _digits(self, path: str) -> str:
+        """Return the prefix of the ids that a parent's path encodes."""
+        return path[len(self._root) :].replace("/", "")
+
+    def _last_id(self, shape: Shape, path: str) -> int:
+        return int(self._digits(path).ljust(shape.total_digits, "9"))
+
+    def _canonical(self, path: str, pieces: list[str]) -> list[LedgerId]:
+        """Return the ledgers whose nodes are at their canonical paths, and report the others as stray."""
+        digits = self._digits(path)
+        ledger_ids = cast("list[LedgerId]", [int(digits + piece[1:]) for piece in pieces])
+        ends = (ledger_ids[0], pieces[0]), (ledger_ids[-1], pieces[-1])
+        if all(self._path(ledger_id) == f"{path}/{piece}" for ledger_id, piece in ends):
+            return ledger_ids
+        kept = []
+        for ledger_id, piece in zip(ledger_ids, pieces, strict=True):
+            if self._path(ledger_id) == f"{path}/{piece}":
+                kept.append(ledger_id)
+            else:
+                self._stray(f"{path}/{piece}")
+        return kept
+
+    def _strays(self, depth: int, names: list[str], pieces: list[str]) -> list[str]:
+        """Return the names that are not ledgers.
+
+        At the root, only names that resemble ledgers are checked.
+        """
+        if len(names) == len(pieces):
+            return []
+        return [
+            name
+            for name in sorted(set(names).difference(pieces))
+            if depth > 0 or (self._manager is ManagerType.FLAT and name[:1] == "L" and name[1:].isdigit())
+        ]
+
+
+async def _in_order(names: list[str], *, reverse: bool) -> AsyncIterator[list[str]]:
     """Yield the names in sorted batches, and empty the input list.
 
     The sort is incremental because a flat layout returns all ledgers in one list.
     """
     runs: list[tuple[str, ...]] = []  # Python's cyclic GC skips tuples of strings, but not lists
     while names:
-        runs.append(tuple(sorted(names[-_SORTED_AT_ONCE:])))
+        runs.append(tuple(sorted(names[-_SORTED_AT_ONCE:], reverse=reverse)))
         del names[-_SORTED_AT_ONCE:]
         await asyncio.sleep(0)
-    for batch in batched(merge(*runs), _NAMES_AT_ONCE):
+    for batch in batched(merge(*runs, reverse=reverse), _NAMES_AT_ONCE):
         yield batch
         await asyncio.sleep(0)
 

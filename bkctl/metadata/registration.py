@@ -5,7 +5,7 @@ Source: upstream ZKRegistrationManager, ZKRegistrationClient.
 
 import asyncio
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from functools import partial
 
@@ -24,12 +24,13 @@ from bkctl.errors import (
 from bkctl.formats import service_info
 from bkctl.formats.bookie_identity import BookieIdentity, BookieTarget
 from bkctl.formats.service_info import IDENTITY_PROPERTY, BookieServiceInfo
-from bkctl.metadata.api import ANY_VERSION, MetadataTree, SessionState, Watcher, WatchEvent
+from bkctl.metadata.api import ANY_VERSION, MetadataTree, Node, SessionState, Watcher, WatchEvent
 from bkctl.metadata.bookie_nodes import READONLY, list_bookies, no_cluster
 from bkctl.metadata.cluster import read_instance_id
 from bkctl.metadata.hosts import HostDirectory
 from bkctl.metadata.outage import Outage
 from bkctl.metadata.retry import RetryPolicy
+from bkctl.metadata.scan import read_nodes
 from bkctl.metadata.watched_bookies import WatchedBookies
 from bkctl.metadata.watcher import WatchTasks, watching
 from bkctl.runtime.tasks import cancel, wait_for
@@ -95,10 +96,10 @@ class RegistrationClient:
 
     async def sets(self) -> BookieSets:
         """Return all registered bookies. One that changes its mode during the call is in at least one set."""
-        writable, readonly = await self.writable(), await self.readonly()
         # A bookie joins its new list before it leaves the old one, so reading the first list again cannot
         # miss it.
-        return BookieSets(frozenset([*writable, *await self.writable()]), frozenset(readonly))
+        before, readonly, after = await self._tree.in_order(self.writable, self.readonly, self.writable)
+        return BookieSets(frozenset([*before, *after]), frozenset(readonly))
 
     async def all(self) -> list[BookieId]:
         """Return the sorted ids of all bookies that have a cookie, whether or not they are running."""
@@ -113,11 +114,24 @@ class RegistrationClient:
                 node = await self._tree.get(path, watcher)
             except NoNodeError:
                 continue
-            try:
-                return service_info.decode(node.data, bookie_id)
-            except CorruptDataError as exc:
-                raise CorruptDataError(f"{path}: {exc}") from exc
-        raise BookieHandleNotAvailableError(f"bookie {bookie_id} is not registered: it is down, or unknown")
+            return _decode(path, node, bookie_id)
+        raise _not_registered(bookie_id)
+
+    async def service_infos(
+        self, bookie_ids: Iterable[BookieId]
+    ) -> dict[BookieId, BookieServiceInfo | BookieHandleNotAvailableError | CorruptDataError]:
+        """Return the `service_info` of each bookie, or the error that it would raise for that bookie."""
+        found: dict[BookieId, BookieServiceInfo | BookieHandleNotAvailableError | CorruptDataError] = {}
+        wanted = dict.fromkeys(bookie_ids)
+        for parent in (WRITABLE_PARENT, READONLY_PARENT, WRITABLE_PARENT):
+            paths = {f"{self._root}/{parent}/{each}": each for each in wanted if each not in found}
+            for (path, each), node in zip(paths.items(), await read_nodes(self._tree, paths), strict=True):
+                if node is not None:
+                    try:
+                        found[each] = _decode(path, node, each)
+                    except CorruptDataError as error:
+                        found[each] = CorruptDataError(str(error))  # its traceback would form a cycle
+        return {each: found[each] if each in found else _not_registered(each) for each in wanted}
 
     async def watch_registration(self, bookie_id: BookieId, watcher: Watcher) -> bool:
         """Return whether the bookie is registered, and notify `watcher` when that changes."""
@@ -183,6 +197,17 @@ class RegistrationClient:
     async def close(self) -> None:
         """Cancel all watches."""
         await self._watches.close()
+
+
+def _decode(path: str, node: Node, bookie_id: BookieId) -> BookieServiceInfo:
+    try:
+        return service_info.decode(node.data, bookie_id)
+    except CorruptDataError as exc:
+        raise CorruptDataError(f"{path}: {exc}") from exc
+
+
+def _not_registered(bookie_id: BookieId) -> BookieHandleNotAvailableError:
+    return BookieHandleNotAvailableError(f"bookie {bookie_id} is not registered: it is down, or unknown")
 
 
 def _rpc_address(bookie_id: BookieId, info: BookieServiceInfo) -> Address:

@@ -8,6 +8,7 @@ from bkctl.metadata.api import MetadataTree, Node, Op, SessionState, Sharding, S
 
 if TYPE_CHECKING:
     from bkctl.metadata.outage import Outage
+    from bkctl.metadata.scan import Pace
 
 T = TypeVar("T")
 
@@ -45,6 +46,10 @@ class WrappedTree(MetadataTree):
     @property
     def outage(self) -> "Outage":
         return self._tree.outage
+
+    @property
+    def pace(self) -> "Pace":
+        return self._tree.pace
 
     def on_session(self, listener: Callable[[SessionState], None]) -> None:
         self._tree.on_session(listener)
@@ -103,6 +108,9 @@ class WrappedTree(MetadataTree):
 
     async def sync(self, path: str) -> None:
         await self._tree.sync(path)
+
+    async def in_order(self, *reads: Callable[[], Awaitable[T]]) -> list[T]:
+        return await self._tree.in_order(*reads)
 
 
 class RelayedWatches:

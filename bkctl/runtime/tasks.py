@@ -4,10 +4,12 @@ import asyncio
 from collections import deque
 from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Coroutine, Iterable
 from contextlib import asynccontextmanager, suppress
-from typing import Any, Generic, Self, TypeVar
+from typing import Any, Generic, Self, TypeVar, overload
 
 T = TypeVar("T")
 R = TypeVar("R")
+U = TypeVar("U")
+V = TypeVar("V")
 
 
 async def cancel(tasks: Iterable["asyncio.Future[Any] | None"]) -> None:
@@ -60,6 +62,9 @@ class ConcurrentMap(Generic[T, R]):
     can start. A slow call therefore stalls the others, unless `ordered` is false, which yields the results in
     the order of completion.
 
+    `at_once` may be a function, for a window that changes. With `weight`, it limits the total weight of the
+    items instead of their number, and the last call may exceed it. One call can always start.
+
     No call starts after one has failed. Its error is raised in place of its result, and an error of `items`
     after the last result. Leaving the block cancels the remaining calls, and waits for them. With
     `finish_started`, an error lets them finish instead, which suits changes that must not be interrupted.
@@ -69,17 +74,20 @@ class ConcurrentMap(Generic[T, R]):
         self,
         function: Callable[[T], Awaitable[R]],
         items: Iterable[T] | AsyncIterable[T],
-        at_once: int,
+        at_once: int | Callable[[], int],
         *,
+        weight: Callable[[T], int] | None = None,
         ordered: bool = True,
         finish_started: bool = False,
     ) -> None:
-        assert at_once > 0, at_once
+        assert callable(at_once) or at_once > 0, at_once
         self._function = function
         self._items = aiter(items) if isinstance(items, AsyncIterable) else iter(items)
         self._ordered, self._finish_started = ordered, finish_started
-        self._slots = asyncio.Semaphore(at_once)
-        self._calls: dict[asyncio.Future[R], None] = {}  # the unconsumed ones, as an ordered set
+        self._at_once, self._weight = at_once, weight
+        self._calls: dict[asyncio.Future[R], int] = {}  # the unconsumed ones, with their weights
+        self._load = 0  # the sum of those weights
+        self._consumed = asyncio.Event()
         self._due: deque[asyncio.Future[R]] = deque()  # in the order of their results
         self._changed = asyncio.Event()
         self._is_stopping = False
@@ -112,13 +120,17 @@ class ConcurrentMap(Generic[T, R]):
                 raise StopAsyncIteration
             self._changed.clear()
             await self._changed.wait()
-        del self._calls[self._due[0]]
-        self._slots.release()
+        self._load -= self._calls.pop(self._due[0])
+        self._consumed.set()
         return self._due.popleft().result()
 
     async def _start_calls(self) -> None:
         items = self._items
-        while await self._slots.acquire() and not self._is_stopping:
+        while not self._is_stopping:
+            if self._calls and self._load >= (self._at_once() if callable(self._at_once) else self._at_once):
+                self._consumed.clear()
+                await self._consumed.wait()
+                continue
             try:
                 item = await anext(items) if isinstance(items, AsyncIterator) else next(items)
             except (StopIteration, StopAsyncIteration):
@@ -127,9 +139,11 @@ class ConcurrentMap(Generic[T, R]):
 
     def _start_call(self, item: T) -> None:
         if not self._is_stopping:  # a call may have failed during the wait for this item
+            weight = 1 if self._weight is None else self._weight(item)
             call = asyncio.ensure_future(self._function(item))
             call.add_done_callback(self._on_done)
-            self._calls[call] = None
+            self._calls[call] = weight
+            self._load += weight
             if self._ordered:
                 self._due.append(call)
 
@@ -179,6 +193,35 @@ async def map_concurrently(
 
     await for_each(call, enumerate(items), at_once, finish_started=finish_started)
     return [results[number] for number in range(len(results))]
+
+
+@overload
+async def together(a: Awaitable[T], b: Awaitable[R], /) -> tuple[T, R]: ...
+@overload
+async def together(a: Awaitable[T], b: Awaitable[R], c: Awaitable[U], /) -> tuple[T, R, U]: ...
+@overload
+async def together(
+    a: Awaitable[T], b: Awaitable[R], c: Awaitable[U], d: Awaitable[V], /
+) -> tuple[T, R, U, V]: ...
+@overload
+async def together(*work: Awaitable[Any]) -> tuple[Any, ...]: ...
+async def together(*work: Awaitable[Any]) -> tuple[Any, ...]:
+    """Run a few independent steps concurrently, and return their results.
+
+    The error is the one that running them in turn would raise. It cancels the later steps.
+    """
+    tasks = [asyncio.ensure_future(each) for each in work]
+    del work
+    try:
+        results = []
+        for number in range(len(tasks)):
+            results.append(await tasks[number])  # noqa: PERF401
+        return tuple(results)
+    finally:
+        try:
+            await _cancel_once(tasks)
+        finally:
+            tasks.clear()  # a failed task refers to this frame
 
 
 async def run_all(work: Iterable[Coroutine[Any, Any, object]]) -> None:

@@ -2,13 +2,15 @@
 
 import asyncio
 from collections.abc import Callable, Sequence
-from itertools import starmap
 from typing import NamedTuple, TypeVar
 
 from bkctl.errors import MetadataLostError
 from bkctl.metadata.api import EventKind, MetadataTree, Node, SessionState, Watcher, WatchEvent
 from bkctl.metadata.drivers.validation import parent_and_name
 from bkctl.metadata.outage import Outage
+from bkctl.metadata.scan import Pace, scan_children
+from bkctl.runtime.batches import batched
+from bkctl.runtime.tasks import cancel
 
 READS_PER_ITERATION = 16  # reads to start before yielding to the event loop
 
@@ -151,6 +153,8 @@ class SessionTree(MetadataTree):
         self._watches = WatchTable()
         self._next_state = asyncio.Event()  # set and replaced at each state change
         self._outage = Outage()
+        self._pace = Pace()
+        self._starting_reads = asyncio.Lock()
 
     @property
     def session_state(self) -> SessionState:
@@ -175,6 +179,10 @@ class SessionTree(MetadataTree):
     def outage(self) -> Outage:
         return self._outage
 
+    @property
+    def pace(self) -> Pace:
+        return self._pace
+
     async def connected(self) -> None:
         while self.session_state is not SessionState.CONNECTED:
             self._require_not_closed()
@@ -182,13 +190,27 @@ class SessionTree(MetadataTree):
 
     async def get_many(self, paths: Sequence[str]) -> list[Node | None]:
         """Read the nodes concurrently, and start only a few reads in each event loop iteration."""
+        reads: list[asyncio.Task[Node | None]] = []
+        try:
+            for batch in batched(paths, READS_PER_ITERATION):
+                async with self._starting_reads:
+                    reads += [asyncio.create_task(self.get_if_exists(path)) for path in batch]
+                    await asyncio.sleep(0)
+            return await asyncio.gather(*reads)
+        except BaseException:
+            await cancel(reads)
+            reads.clear()  # a failed task refers to this frame
+            raise
 
-        async def get(number: int, path: str) -> Node | None:
-            for _ in range(number // READS_PER_ITERATION):
-                await asyncio.sleep(0)
-            return await self.get_if_exists(path)
-
-        return await asyncio.gather(*starmap(get, enumerate(paths)))
+    async def descendants(self, path: str, depth: int, start: str = "") -> list[str]:
+        paths = [path]
+        for _ in range(depth):
+            paths = [
+                f"{listing.path.removesuffix('/')}/{name}"
+                async for listing in scan_children(self, paths)
+                for name in listing.names
+            ]
+        return paths
 
     def _wake_waiters(self) -> None:
         waited_for, self._next_state = self._next_state, asyncio.Event()
@@ -202,6 +224,7 @@ class SessionTree(MetadataTree):
         if state is SessionState.CONNECTED:
             self._outage.end()
         else:
+            self._pace.restart()
             self._outage.begin(
                 "the connection was lost" if state is SessionState.SUSPENDED else self._lost_because
             )

@@ -3,8 +3,9 @@
 from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING
 
-from bkctl.errors import BkctlError, MetadataStoreError
-from bkctl.formats.service_info import Endpoint
+from bkctl.errors import BkctlError
+from bkctl.formats.service_info import BookieServiceInfo, Endpoint
+from bkctl.runtime.tasks import together
 from bkctl.runtime.timestamps import now_ms
 from bkctl.types import BookieId
 
@@ -39,26 +40,25 @@ class BookieInfo:
 
 async def list_bookies(store: "MetadataStore", only: BookieId | None = None) -> list[BookieInfo]:
     """Return the bookies sorted by id, or at most the bookie `only`."""
-    with_cookie, sets = set(await store.cookies.list()), await store.registration.sets()
-    reservations = (await store.maintenance.state_or_empty()).reservations
+    cookies, sets, maintenance = await together(
+        store.cookies.list(), store.registration.sets(), store.maintenance.state_or_empty()
+    )
+    infos = await store.registration.service_infos(b for b in sorted(sets.registered) if only in (None, b))
+    with_cookie, reservations = set(cookies), maintenance.reservations
     reserved = {each.bookie_id for each in reservations if each.is_maintenance and each.until_ms > now_ms()}
     return [
-        await _with_registration(
-            store, BookieInfo(each, sets.state_of(each), each in with_cookie, each in reserved)
+        _with_registration(
+            BookieInfo(each, sets.state_of(each), each in with_cookie, each in reserved), infos.get(each)
         )
         for each in sorted(sets.registered | with_cookie)
         if only in (None, each)
     ]
 
 
-async def _with_registration(store: "MetadataStore", bookie: BookieInfo) -> BookieInfo:
-    if bookie.state == "lost":
+def _with_registration(bookie: BookieInfo, info: BookieServiceInfo | BkctlError | None) -> BookieInfo:
+    if info is None:
         return bookie
-    try:
-        info = await store.registration.service_info(bookie.bookie_id)
-    except MetadataStoreError:
-        raise
-    except BkctlError as error:
-        return replace(bookie, error=str(error))
+    if isinstance(info, BkctlError):
+        return replace(bookie, error=str(info))
     address = None if info.bookie_rpc_address is None else str(info.bookie_rpc_address)
     return replace(bookie, address=address, endpoints=list(info.endpoints), properties=dict(info.properties))

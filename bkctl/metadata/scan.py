@@ -1,0 +1,214 @@
+"""Reads or lists any number of metadata nodes in order, with several requests in flight.
+
+The scans of a session share one window (`Pace`), which limits the bytes that they have requested. A scan's
+unconsumed results count against its own part, so a slow consumer holds at most one window. Each scan may
+always have one request, so none waits for another.
+
+The generators read ahead in tasks. A caller that may stop early closes them with `contextlib.aclosing`.
+"""
+
+import asyncio
+import math
+from collections.abc import AsyncGenerator, AsyncIterable, Awaitable, Callable, Iterable, Sequence
+from contextlib import aclosing
+from typing import NamedTuple, TypeVar
+
+from bkctl.errors import NoNodeError
+from bkctl.metadata.api import MetadataTree, Node, Stat
+from bkctl.runtime.tasks import ConcurrentMap
+
+T = TypeVar("T")
+R = TypeVar("R")
+
+WINDOW_BYTES_MAX = 2 << 20
+_WINDOW_BYTES_FIRST = 512 << 10  # less than a second at 5 Mbit/s
+_WINDOW_BYTES_MIN = 40 << 10  # slightly less than a batch of ledgers
+_CONSUMED_BYTES_PER_S = 64 << 20  # no caller is faster, so a nearby store needs only the smallest window
+_TOLERANCE = 1.125  # in round-trip times; a later response has waited in a queue
+_SAMPLES = 4
+
+_BATCH_NODES, _BATCH_BYTES = 128, 128 << 10
+_NODE_OVERHEAD_BYTES = 128  # its path and its `Stat`
+_NAME_BYTES = 16  # for each child in a listing
+_REQUEST_BYTES_MIN = 2 << 10  # limits the number of small requests
+
+
+class Pace:
+    """The round-trip time of a session, and the window of its scans.
+
+    The window doubles in each round trip while responses arrive promptly. Otherwise it shrinks to what the
+    measured rate delivers in one round trip, plus about one request. A transfer to bookies keeps a queue to
+    fill its link, but a scan must not, because the other clients of the store would wait in it.
+
+    Attributes:
+        requested_bytes: The expected size of all outstanding responses to scans.
+    """
+
+    def __init__(self) -> None:
+        self.requested_bytes = 0
+        self._round_trip_s = math.inf
+        self._window_bytes = _WINDOW_BYTES_FIRST
+        self._adjustments = 0
+        self._samples_s: list[float] = []  # of requests that were sent after the last adjustment
+        self._used_bytes = 0  # the peak of `requested_bytes` since then
+
+    @property
+    def round_trip_s(self) -> float:
+        """The shortest response time on the current connection, or 0 before the first response."""
+        return self._round_trip_s if self._round_trip_s < math.inf else 0.0
+
+    @property
+    def window_bytes(self) -> int:
+        useful = self._round_trip_s * _CONSUMED_BYTES_PER_S
+        return int(max(_WINDOW_BYTES_MIN, min(self._window_bytes, useful)))
+
+    def record_response(self, elapsed_s: float) -> None:
+        """Record the response time of any request."""
+        self._round_trip_s = min(self._round_trip_s, elapsed_s)
+
+    def restart(self) -> None:
+        """Measure anew, because the next connection may lead to another server."""
+        self._round_trip_s, self._window_bytes = math.inf, min(self.window_bytes, _WINDOW_BYTES_FIRST)
+
+    async def measure(self, request: Awaitable[R], size_bytes: int) -> R:
+        """Await a request of a scan, and adjust the window to its response time."""
+        loop = asyncio.get_running_loop()
+        sent_s, adjustments = loop.time(), self._adjustments
+        self.requested_bytes += size_bytes
+        self._used_bytes = max(self._used_bytes, self.requested_bytes)
+        try:
+            result = await request
+        finally:
+            self.requested_bytes -= size_bytes
+        elapsed_s = loop.time() - sent_s
+        if self._round_trip_s == math.inf:  # only a driver may lower it, because a wrapper may have a cache
+            self.record_response(elapsed_s)
+        if adjustments == self._adjustments:
+            self._samples_s.append(elapsed_s)
+            if len(self._samples_s) == _SAMPLES or not self.requested_bytes:
+                self._adjust(min(self._samples_s))  # jitter delays some responses, but a queue delays all
+        return result
+
+    def _adjust(self, elapsed_s: float) -> None:
+        window, prompt_s = self.window_bytes, self._round_trip_s * _TOLERANCE
+        wanted = 2 * window if elapsed_s <= prompt_s else window * prompt_s / elapsed_s + _WINDOW_BYTES_MIN
+        # A window that is not in use has not been shown to fit, so it does not grow.
+        self._window_bytes = int(min(wanted, max(window, 2 * self._used_bytes), WINDOW_BYTES_MAX))
+        self._adjustments += 1
+        self._samples_s, self._used_bytes = [], 0
+
+
+class Listing(NamedTuple):
+    """The names of a node's children, in no particular order. `stat` is None if the node is missing."""
+
+    path: str
+    names: list[str]
+    stat: Stat | None
+
+
+async def read_nodes(tree: MetadataTree, paths: Iterable[str]) -> list[Node | None]:
+    """Return the nodes in the order of `paths`, with None for each missing one. This is not a snapshot."""
+    return [node async for group in scan_nodes(tree, paths) for _, node in group]
+
+
+async def list_children(tree: MetadataTree, parents: Iterable[str]) -> list[list[str]]:
+    """Return the names of each parent's children, in the order of `parents`. A missing node has none."""
+    return [listing.names async for listing in scan_children(tree, parents)]
+
+
+def scan_nodes(tree: MetadataTree, paths: Iterable[str]) -> AsyncGenerator[list[tuple[str, Node | None]]]:
+    """Yield the paths with their nodes in groups, and with None for each missing node."""
+    return scan_keys(tree, list(paths), list)
+
+
+async def scan_keys(
+    tree: MetadataTree,
+    keys: Sequence[T] | AsyncIterable[Sequence[T]],
+    paths_of: Callable[[Sequence[T]], Sequence[str]],
+) -> AsyncGenerator[list[tuple[T, Node | None]]]:
+    """Yield keys, such as ledger ids, with their nodes as `scan_nodes` does. They may arrive in groups."""
+    node_bytes = _BATCH_BYTES // _BATCH_NODES  # the expected size, which follows the responses
+
+    async def batches() -> AsyncGenerator[tuple[Sequence[T], int]]:
+        async for group in keys if isinstance(keys, AsyncIterable) else _each([keys]):
+            start = 0
+            while batch := group[start : start + max(1, min(_BATCH_NODES, _BATCH_BYTES // node_bytes))]:
+                start += len(batch)
+                yield batch, len(batch) * node_bytes
+
+    async def read(batch: Sequence[T]) -> list[tuple[T, Node | None]]:
+        nonlocal node_bytes
+        nodes = await tree.get_many(paths_of(batch))
+        node_bytes = max(size_of(nodes) // len(nodes), node_bytes // 2)
+        return list(zip(batch, nodes, strict=True))
+
+    if not isinstance(keys, AsyncIterable) and len(keys) <= _BATCH_NODES:  # one request needs no tasks
+        if keys:
+            yield await tree.pace.measure(read(keys), len(keys) * node_bytes)
+        return
+    async with aclosing(batches()) as requests, _pipeline(tree.pace, read, requests) as groups:
+        async for group in groups:
+            yield group
+
+
+async def scan_children(
+    tree: MetadataTree,
+    parents: Iterable[str] | AsyncIterable[str],
+    count_of: Callable[[str], int] | None = None,
+) -> AsyncGenerator[Listing]:
+    """Yield the listing of each parent.
+
+    `count_of` is called once for each parent, and estimates the number of its children. By default the recent
+    listings predict that, which does not suit parents that may have thousands.
+    """
+    recent_count = 0
+
+    async def sized() -> AsyncGenerator[tuple[str, int]]:
+        async for path in parents if isinstance(parents, AsyncIterable) else _each(parents):
+            yield path, (recent_count if count_of is None else count_of(path)) * _NAME_BYTES
+
+    async def read(path: str) -> Listing:
+        nonlocal recent_count
+        try:
+            names, stat = await tree.children(path)
+        except NoNodeError:
+            return Listing(path, [], None)
+        recent_count = max(len(names), recent_count // 2)
+        return Listing(path, names, stat)
+
+    async with aclosing(sized()) as requests, _pipeline(tree.pace, read, requests) as listings:
+        async for listing in listings:
+            yield listing
+
+
+def size_of(nodes: Sequence[Node | None]) -> int:
+    """Return roughly how many bytes it takes to read these nodes."""
+    return sum([len(node.data) for node in nodes if node is not None]) + len(nodes) * _NODE_OVERHEAD_BYTES
+
+
+def _pipeline(
+    pace: Pace, read: Callable[[T], Awaitable[R]], requests: AsyncIterable[tuple[T, int]]
+) -> ConcurrentMap[tuple[T, int], R]:
+    """Return the map that calls `read` for each request, which is an argument and its expected bytes."""
+    own_bytes = 0
+
+    def weight(request: tuple[T, int]) -> int:
+        return max(request[1], _REQUEST_BYTES_MIN)
+
+    async def send(request: tuple[T, int]) -> R:
+        nonlocal own_bytes
+        own_bytes += weight(request)
+        try:
+            return await pace.measure(read(request[0]), weight(request))
+        finally:
+            own_bytes -= weight(request)
+
+    def share() -> int:
+        return pace.window_bytes - (pace.requested_bytes - own_bytes)
+
+    return ConcurrentMap(send, requests, share, weight=weight)
+
+
+async def _each(items: Iterable[T]) -> AsyncGenerator[T]:
+    for item in items:
+        yield item
