@@ -10,7 +10,7 @@ from typer.core import TyperOption
 
 from bkctl.cli.audit import audited_command
 from bkctl.cli.dry_run import dry_run_scope
-from bkctl.cli.event_loop import run
+from bkctl.cli.event_loop import command_loop, run
 from bkctl.cli.name_lists import accept_name_lists
 from bkctl.cli.option_checks import check_options
 from bkctl.cli.options import (
@@ -102,7 +102,7 @@ def _with_shared_conf(callback: Callable[..., Any]) -> Callable[..., Any]:
 
 
 def _add_checks(command: click.Command, name: str) -> None:
-    """Make the command check its options before it does anything else."""
+    """Make the command check its options before anything else, and close its sessions at its end."""
     callback = command.callback
     assert callback is not None
 
@@ -117,7 +117,8 @@ def _add_checks(command: click.Command, name: str) -> None:
                     raise BadInputError(f"--query needs the complete result; leave out --{endless}")
             prepare_query(options)
         check_options(name, arguments)
-        return callback(**arguments)
+        with command_loop():
+            return callback(**arguments)
 
     command.callback = invoke
 

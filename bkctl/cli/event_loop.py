@@ -1,5 +1,8 @@
 """Runs a command's coroutine, with --timeout, signals and logging.
 
+A command calls `run` for each of its steps, such as its plan, its change and its record in the history. These
+share one event loop and one session with each remote metadata store.
+
 asyncio is imported only when something runs, so that other commands start faster.
 """
 
@@ -8,7 +11,7 @@ import logging
 import signal
 import sys
 from collections.abc import Callable, Coroutine, Iterator
-from contextvars import copy_context
+from contextvars import ContextVar, copy_context
 from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
@@ -23,13 +26,96 @@ from bkctl.runtime.log_format import configured_level, log_to
 if TYPE_CHECKING:
     import asyncio
 
+    from bkctl.metadata.session_cache import SessionCache
+
 T = TypeVar("T")
 
-_shared_runner: "asyncio.Runner | None" = None  # see `shared_loop`
+
+class _CommandLoop:
+    """The event loop and the metadata sessions of a command or of the REPL. Both start at their first use."""
+
+    def __init__(self, *, is_shell: bool = False) -> None:
+        self.is_shell = is_shell
+        self._runner: asyncio.Runner | None = None
+        self._sessions: SessionCache | None = None
+
+    @property
+    def outlasts_step(self) -> bool:
+        return self.is_shell or self._sessions is not None
+
+    def run(self, coroutine: Coroutine[Any, Any, T], *, busy: bool, shares_sessions: bool) -> T:
+        import asyncio
+
+        from bkctl.metadata.store import find_session_cache
+
+        if self._runner is None:
+            self._runner = asyncio.Runner(loop_factory=_uvloop_factory() if busy or self.is_shell else None)
+        context = copy_context()  # the runner would keep its first context
+        if shares_sessions:
+            context.run(find_session_cache.set, self._find_sessions)
+        is_abandoned = False
+        try:
+            return self._runner.run(coroutine, context=context)
+        except _InterruptionError:
+            raise KeyboardInterrupt from None
+        except KeyboardInterrupt:  # a second Ctrl-C, after which the next step must not resume this one
+            is_abandoned = not self.is_shell
+            raise
+        finally:
+            if is_abandoned or not self.outlasts_step:
+                self.close()
+
+    def _find_sessions(self) -> "SessionCache | None":
+        import asyncio
+
+        from bkctl.metadata.session_cache import SessionCache
+
+        # Another thread can inherit the context, and run a loop of its own.
+        if self._runner is None or asyncio._get_running_loop() is not self._runner.get_loop():
+            return None
+        if self._sessions is None:
+            self._sessions = SessionCache()
+        return self._sessions
+
+    def close(self) -> None:
+        runner, sessions, self._runner, self._sessions = self._runner, self._sessions, None, None
+        if runner is not None:
+            with runner:
+                if sessions is not None:
+                    runner.run(sessions.close())
+
+
+_command_loop: ContextVar[_CommandLoop | None] = ContextVar("command loop", default=None)
+
+
+@contextlib.contextmanager
+def command_loop(*, is_shell: bool = False) -> Iterator[_CommandLoop]:
+    """Let the calls of `run` in this block share their sessions. In the REPL, all commands share them."""
+    if not is_shell and (outer := _command_loop.get()) is not None:
+        yield outer
+        return
+    token = _command_loop.set(loop := _CommandLoop(is_shell=is_shell))
+    try:
+        yield loop
+    finally:
+        _command_loop.reset(token)
+        loop.close()
+
+
+def shared_loop() -> contextlib.AbstractContextManager[object]:
+    """Run all commands of this block in one event loop, which keeps their connections."""
+    return command_loop(is_shell=True)
+
+
+def is_in_shell() -> bool:
+    """Return whether the command runs in the block of `shared_loop`."""
+    return (loop := _command_loop.get()) is not None and loop.is_shell
 
 
 def run(coroutine: Coroutine[Any, Any, T], *, busy: bool = False, follows: bool = False) -> T:
     """Run `coroutine` to completion. `busy` selects uvloop, which is faster but takes longer to start.
+
+    The first step that opens a metadata session selects the loop for the later ones.
 
     Ctrl-C, SIGTERM and SIGHUP cancel the coroutine so that it can clean up, and a second signal ends the
     process at once. Raises TimeoutError after --timeout, KeyboardInterrupt after Ctrl-C, and typer.Exit after
@@ -38,16 +124,13 @@ def run(coroutine: Coroutine[Any, Any, T], *, busy: bool = False, follows: bool 
     `follows` is for a coroutine that waits for more output, as every command does with --watch. It is
     cancelled when the reader of stdout exits, and BrokenPipeError is raised.
     """
-    import asyncio
-
     options = global_options()
     _configure_logging(options)
     if follows or options.watch:
         coroutine = _while_output_is_read(coroutine)
-    if _shared_runner is not None:
-        return _result(_shared_runner, _bounded(coroutine, options))
-    with asyncio.Runner(loop_factory=_uvloop_factory() if busy else None) as runner:
-        return _result(runner, _bounded(coroutine, options))
+    with command_loop() as loop:
+        # The clients of a server or a load generator must be independent of each other.
+        return loop.run(_bounded(coroutine, options, loop), busy=busy, shares_sessions=not _is_server())
 
 
 async def _while_output_is_read(coroutine: Coroutine[Any, Any, T]) -> T:
@@ -60,26 +143,6 @@ async def _while_output_is_read(coroutine: Coroutine[Any, Any, T]) -> T:
 
 class _InterruptionError(Exception):
     """Ctrl-C cancelled the coroutine. Raising KeyboardInterrupt instead would stop the loop from within."""
-
-
-def _result(runner: "asyncio.Runner", coroutine: Coroutine[Any, Any, T]) -> T:
-    try:
-        return runner.run(coroutine, context=copy_context())  # a shared runner would keep its first context
-    except _InterruptionError:
-        raise KeyboardInterrupt from None
-
-
-@contextlib.contextmanager
-def shared_loop() -> "Iterator[asyncio.Runner]":
-    """Run all commands of this process in one event loop, which keeps their connections."""
-    import asyncio
-
-    global _shared_runner
-    with asyncio.Runner(loop_factory=_uvloop_factory()) as _shared_runner:
-        try:
-            yield _shared_runner
-        finally:
-            _shared_runner = None
 
 
 def termination_signals() -> list[signal.Signals]:
@@ -104,7 +167,7 @@ def store_use_of(options: GlobalOptions) -> Iterator[None]:
         yield
 
 
-async def _bounded(coroutine: Coroutine[Any, Any, T], options: GlobalOptions) -> T:
+async def _bounded(coroutine: Coroutine[Any, Any, T], options: GlobalOptions, owner: _CommandLoop) -> T:
     import asyncio
 
     loop, me = asyncio.get_running_loop(), asyncio.current_task()
@@ -136,8 +199,8 @@ async def _bounded(coroutine: Coroutine[Any, Any, T], options: GlobalOptions) ->
             raise _InterruptionError from None
         raise typer.Exit(ExitCode.TERMINATED) from None
     finally:
-        # Between the commands of a REPL the loop does not run, so its handlers would swallow the signals.
-        for number in (signal.SIGINT,) if _shared_runner is None else numbers:
+        # Between two steps the loop does not run, so its handlers would swallow the signals.
+        for number in numbers if owner.outlasts_step else (signal.SIGINT,):
             loop.remove_signal_handler(number)
         announcing.cancel()
         await asyncio.wait([announcing])  # it may have a session to close

@@ -17,7 +17,7 @@ T = TypeVar("T")
 def run_admin(
     uri: str, operation: "Callable[[BookKeeperAdmin, ProgressCallback], Awaitable[T]]", *, busy: bool = False
 ) -> T:
-    """Run the operation in a session of its own, and show its progress. `busy` is as for `run`."""
+    """Run the operation, and show its progress. `busy` is as for `run`."""
 
     async def in_session() -> T:
         async with open_admin(uri) as admin:
@@ -28,7 +28,7 @@ def run_admin(
 
 
 def run_on_store(uri: str, operation: "Callable[[MetadataStore], Awaitable[T]]", **options: Any) -> T:
-    """Run an operation that has no public method in its own session, with `metadata_store`'s options."""
+    """Run an operation that has no public method, with `metadata_store`'s options."""
 
     async def in_session() -> T:
         async with metadata_store(uri, **options) as store:

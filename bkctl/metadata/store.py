@@ -5,7 +5,9 @@ Source: upstream MetadataDrivers, ZKMetadataDriverBase.
 
 import asyncio
 import logging
+from collections.abc import Callable
 from contextlib import AsyncExitStack
+from contextvars import ContextVar
 from functools import cached_property, partial
 from itertools import count
 from pathlib import Path
@@ -163,8 +165,10 @@ class MetadataStore:
                 await asyncio.sleep(_REOPEN_DELAY_MS / 1000)
 
 
-session_cache: "SessionCache | None" = None
-"""The ZooKeeper sessions to reuse, if this process runs many commands."""
+find_session_cache: "ContextVar[Callable[[], SessionCache | None]]" = ContextVar(
+    "session cache", default=lambda: None
+)
+"""Returns the cache from which new trees borrow their sessions with remote stores, if there is one."""
 
 
 def make_tree(
@@ -206,19 +210,21 @@ def _driver_tree(
             make = partial(
                 ZooKeeperTree, uri.servers, session_timeout_ms=session_timeout_ms, access=credentials
             )
-            if session_cache is None:
+            if (sessions := find_session_cache.get()()) is None:
                 return make()
-            return session_cache.borrow((uri.servers, credentials, credentials.context is None), make)
+            return sessions.borrow((uri.servers, credentials, credentials.context is None), make)
         case Driver.OXIA:
             from bkctl.metadata.drivers.oxia import OxiaTree
             from bkctl.security.oxia_access import oxia_access
 
-            return OxiaTree(
-                uri.servers,
-                uri.namespace,
-                session_timeout_ms=uri.session_timeout_ms or session_timeout_ms,
-                access=oxia_access(access or process_access(), uri.config_file),
+            oxia = oxia_access(access or process_access(), uri.config_file)
+            timeout_ms = uri.session_timeout_ms or session_timeout_ms
+            connect = partial(
+                OxiaTree, uri.servers, uri.namespace, session_timeout_ms=timeout_ms, access=oxia
             )
+            if (sessions := find_session_cache.get()()) is None:
+                return connect()
+            return sessions.borrow((uri.servers, uri.namespace, oxia.identity), connect, needs_loop=True)
         case Driver.MEMORY:
             from bkctl.metadata.drivers.memory import MemoryTree
 

@@ -4,7 +4,7 @@ Source: Oxia's OxiaClientBuilderImpl and TokenAuthentication.
 """
 
 import ssl
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, fields
 from pathlib import Path
 from typing import NamedTuple
 from urllib.parse import unquote, urlsplit
@@ -34,6 +34,12 @@ class OxiaAccess:
     tls: bool = False
     token_source: str = ""
     settings: AccessSettings = field(default_factory=AccessSettings, repr=False)
+
+    @property
+    def identity(self) -> tuple[object, ...]:
+        """What must be equal for two users to share a session. Subclasses of the settings add nothing."""
+        settings = (getattr(self.settings, each.name) for each in fields(AccessSettings))
+        return self.tls, self.token_source, *settings
 
     def token(self) -> str:
         """Return the bearer token, or "" if there is none."""

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 
 async def assess_impact(uri: str, ledger_ids: Sequence[LedgerId]) -> LedgerImpact:
-    """Summarize the ledgers in a metadata session of its own."""
+    """Summarize the ledgers of the cluster at `uri`."""
     async with metadata_store(uri) as store:
         return await measure_impact(store, ledger_ids)
 

@@ -11,7 +11,7 @@ from typing import Annotated, BinaryIO
 import typer
 
 from bkctl.cli.app import single_command
-from bkctl.cli.event_loop import shared_loop
+from bkctl.cli.event_loop import is_in_shell, shared_loop
 from bkctl.cli.options import global_options
 from bkctl.cli.standard_input import script_on_stdin
 from bkctl.cli.traits import Traits
@@ -58,10 +58,8 @@ def repl(
     from bkctl.cli.commands.repl.cluster import ShellCluster
     from bkctl.cli.commands.repl.session import Session
     from bkctl.cli.commands.repl.shell import run_texts
-    from bkctl.metadata import store
-    from bkctl.metadata.session_cache import SessionCache
 
-    if store.session_cache is not None:
+    if is_in_shell():
         raise RefusedError("this is a session already; leave it with 'exit'")
     if file is not None and commands:
         raise BadInputError("give either a file or --execute")
@@ -85,15 +83,10 @@ def repl(
             texts, source = [_read_file(file)], str(file)
         else:
             texts, source = commands or (), "--execute"
-        runner = stack.enter_context(shared_loop())
-        store.session_cache = trees = SessionCache()
-        try:
-            if reads_stdin:  # the first command may come much later
-                session.cluster.pin()
-            code = run_texts(session, texts, source)
-        finally:
-            store.session_cache = None
-            runner.run(trees.close())
+        stack.enter_context(shared_loop())
+        if reads_stdin:  # the first command may come much later
+            session.cluster.pin()
+        code = run_texts(session, texts, source)
     raise typer.Exit(code)
 
 
