@@ -115,7 +115,7 @@ def is_in_shell() -> bool:
 def run(coroutine: Coroutine[Any, Any, T], *, busy: bool = False, follows: bool = False) -> T:
     """Run `coroutine` to completion. `busy` selects uvloop, which is faster but takes longer to start.
 
-    The first step that opens a metadata session selects the loop for the later ones.
+    The first step that opens a metadata session selects the loop for the later ones; see `Traits.busy`.
 
     Ctrl-C, SIGTERM and SIGHUP cancel the coroutine so that it can clean up, and a second signal ends the
     process at once. Raises TimeoutError after --timeout, KeyboardInterrupt after Ctrl-C, and typer.Exit after
@@ -128,6 +128,8 @@ def run(coroutine: Coroutine[Any, Any, T], *, busy: bool = False, follows: bool 
     _configure_logging(options)
     if follows or options.watch:
         coroutine = _while_output_is_read(coroutine)
+    if (running := click.get_current_context(silent=True)) is not None:
+        busy |= traits_of(running.command).busy
     with command_loop() as loop:
         # The clients of a server or a load generator must be independent of each other.
         return loop.run(_bounded(coroutine, options, loop), busy=busy, shares_sessions=not _is_server())

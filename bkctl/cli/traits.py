@@ -22,6 +22,7 @@ class Traits:
         changes: It may change a cluster or files.
         changes_if: Returns whether the arguments request a change, if the command can also just read.
         prompts: It may ask for a confirmation.
+        busy: A later step is `busy`, so that the first one must already select that event loop.
         dry_run: The help of a changing command's --dry-run. None is for servers and load generators, which
             have no single change to describe.
         read_only: Whether --read-only has an effect. By default, it has one if the command `changes`.
@@ -42,6 +43,7 @@ class Traits:
     changes: bool = False
     changes_if: Callable[[Mapping[str, Any]], object] = lambda _arguments: True
     prompts: bool = False
+    busy: bool = False
     dry_run: str | None = "Describe the change without making it."
     read_only: bool | None = None
     recorded: bool = True

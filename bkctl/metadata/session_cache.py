@@ -149,6 +149,9 @@ class _BorrowedTree(WrappedTree):
     async def open(self) -> None:
         self._require_not_closed()
         await self._session.acquire(self, self._make)
+        if self._closed.is_set():  # another task has closed it meanwhile
+            await self._session.release(self)
+        self._require_not_closed()
 
     async def reopen(self) -> None:
         await self._open_tree.reopen()

@@ -54,6 +54,7 @@ _LEDGER_COLUMNS = [Column("ledger_id"), Column("reason"), Column("lost"), Column
 @Traits(
     changes=True,
     prompts=True,
+    busy=True,
     dry_run="Show what would move, and check it; change nothing.",
     columns=lambda: _COLUMNS,
     plan_columns=lambda: PLAN_COLUMNS,

@@ -51,6 +51,7 @@ PLAN_COLUMNS = [
 @Traits(
     changes=True,
     prompts=True,
+    busy=True,
     dry_run="Show what would change, and change nothing.",
     columns=lambda: MOVE_RESULT_COLUMNS,
     plan_columns=lambda: PLAN_COLUMNS,

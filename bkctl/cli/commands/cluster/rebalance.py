@@ -46,6 +46,7 @@ _MOVE_COLUMNS = [
 @Traits(
     changes=True,
     prompts=True,
+    busy=True,
     dry_run="Show what would move, and how full the disks get; change nothing.",
     columns=lambda: MOVE_RESULT_COLUMNS,
     plan_columns=lambda: _PLAN_COLUMNS,

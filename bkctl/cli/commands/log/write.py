@@ -68,7 +68,7 @@ AcceptLost = Annotated[
 ]
 
 
-@Traits(changes=True, prompts=True, one_row=True, columns=lambda: _COLUMNS)
+@Traits(changes=True, prompts=True, busy=True, one_row=True, columns=lambda: _COLUMNS)
 def write(
     stream: StreamArgument,
     files: Annotated[

@@ -41,7 +41,10 @@ _GRACE = "30s"  # upstream's openLedgerRereplicationGracePeriod
 
 
 @Traits(
-    changes=True, prompts=True, changes_if=lambda arguments: not (arguments["query"] or arguments["dry_run"])
+    changes=True,
+    prompts=True,
+    busy=True,
+    changes_if=lambda arguments: not (arguments["query"] or arguments["dry_run"]),
 )
 def recover(
     sources: Annotated[str, typer.Argument(metavar="BOOKIE[,BOOKIE]", help="The bookies to recover.")],
@@ -223,7 +226,7 @@ def _ensemble_text(segment: Segment, evacuating: Collection[BookieId]) -> str:
     return f"[{', '.join(b + ('*' if b in evacuating else ' ') for b in segment.ensemble)}]"
 
 
-@Traits(changes=True, prompts=True)
+@Traits(changes=True, prompts=True, busy=True)
 def decommissionbookie(
     bookie: Annotated[
         str | None,

@@ -161,7 +161,7 @@ def _restore(ledger_id: LedgerId, path: Path, *, update: bool) -> None:
         print_lines([f"successsfully updated ledger metadata {ledger_id}"])  # upstream's spelling
 
 
-@Traits(changes=True, prompts=True, changes_if=lambda arguments: arguments["recover"])
+@Traits(changes=True, prompts=True, busy=True, changes_if=lambda arguments: arguments["recover"])
 def readledger(
     ledger: LedgerIdOption,
     first: Annotated[
