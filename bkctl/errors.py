@@ -41,6 +41,7 @@ class ConnectionFault(enum.StrEnum):
     HOSTNAME_MISMATCH = "hostname_mismatch"  # the peer's certificate does not name its host
     OWN_CERTIFICATE = "own_certificate"  # the peer requires or rejects the certificate of this side
     IDENTITY_MISMATCH = "identity_mismatch"  # the bookie's address leads to another peer
+    REJECTED = "rejected"  # the bookie has responded with an error, or is too old for the request
 
 
 class BkctlError(Exception):
@@ -200,6 +201,10 @@ class NoBookieAvailableError(BookKeeperError):
 
     code = -3
     retriable = True
+
+
+class BookiesUnreachableError(NoBookieAvailableError):
+    """Bookies are registered, but none responds to this machine. They may be serving other clients."""
 
 
 class DigestMatchError(BookKeeperError):

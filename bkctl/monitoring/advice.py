@@ -12,6 +12,7 @@ from bkctl.formats.pause_reasons import DISK_FULL
 from bkctl.monitoring.health_codes import EXPLANATIONS
 from bkctl.monitoring.snapshot import Problem, ReplicationMarker, Severity, Snapshot
 from bkctl.monitoring.under_replication import ledgers_on, unreadable_ledgers
+from bkctl.quorum.reachability import SECURITY_FAULTS
 
 _PERSISTENT_MARKER_MS = 600_000  # a younger marker is part of normal re-replication
 _LOSS_CODES = ("ENTRIES_UNREPAIRED", "DATA_INCOMPLETE", "LEDGERS_UNDERREPLICATED")
@@ -38,6 +39,8 @@ class StoppedBookies:
         """Return whether starting the bookies is the remedy for a problem."""
         if problem.code in ("BOOKIE_LOST", "BOOKIE_UNREACHABLE"):
             return problem.subject in self.bookie_ids
+        if problem.code == "NO_BOOKIE_REACHABLE":
+            return any(b.condition == "down" and b.bookie_id in self.bookie_ids for b in snapshot.bookies)
         if problem.code == "REPLICATION_BLOCKED":
             unreadable = unreadable_ledgers(snapshot)
             return not unreadable or any(each in self.bookie_ids for each in unreadable[0].missing)
@@ -85,7 +88,7 @@ def last_resort(
         return LastResort(
             "stop bkctl's bookies, and start Apache BookKeeper on their directories with the new metadata URI"
         )
-    if snapshot is None:
+    if snapshot is None or snapshot.reaches_no_bookie:
         return None
     if stopped is not None and (problem.code in _LOSS_CODES or stopped.explain(problem, snapshot)):
         return None  # the stopped bookies may have the entries
@@ -134,14 +137,12 @@ def _lost_bookie(problem: Problem, snapshot: Snapshot) -> str | None:
 
 def _unreachable_bookie(problem: Problem, snapshot: Snapshot) -> str | None:
     subject = snapshot.bookie(problem.subject)
-    is_pending = problem.subject in snapshot.pending_bookies  # it is queued behind unresponsive bookies
-    fault = None if subject is None else subject.space.fault
-    if is_pending or fault is ConnectionFault.TIMEOUT:
-        # If all bookies are slow, this machine or its network is the likely cause.
-        registered = [bookie for bookie in snapshot.bookies if bookie.condition != "lost"]
-        all_slow = all(bookie.space.fault is ConnectionFault.TIMEOUT for bookie in registered)
-        return "bkctl health --timeout 120" if all_slow else None
-    return None if fault is None else "bkctl doctor tls"
+    return "bkctl doctor tls" if subject is not None and subject.space.fault in SECURITY_FAULTS else None
+
+
+def _no_reachable_bookie(_problem: Problem, snapshot: Snapshot) -> str | None:
+    faults = {bookie.space.fault for bookie in snapshot.bookies if bookie.condition != "lost"}
+    return "bkctl health --timeout 120" if faults == {ConnectionFault.TIMEOUT} else None
 
 
 def _no_writable_bookie(_problem: Problem, snapshot: Snapshot) -> str | None:
@@ -217,6 +218,7 @@ def _partial_scan(problem: Problem, _snapshot: Snapshot) -> str | None:
 _BY_CAUSE: dict[str, Callable[[Problem, Snapshot], str | None]] = {
     "BOOKIE_LOST": _lost_bookie,
     "BOOKIE_UNREACHABLE": _unreachable_bookie,
+    "NO_BOOKIE_REACHABLE": _no_reachable_bookie,
     "NO_WRITABLE_BOOKIE": _no_writable_bookie,
     "TOO_FEW_WRITABLE": _no_writable_bookie,
     "LEDGERS_UNDERREPLICATED": _stalled_replication,

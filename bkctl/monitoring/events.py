@@ -94,18 +94,24 @@ def _metadata_changes(old: Snapshot, new: Snapshot) -> Iterator[_Change]:
 def _bookie_changes(old: Snapshot, new: Snapshot) -> Iterator[_Change]:
     if old.membership.value is None:
         return  # the first list of bookies has no predecessor to compare with
+    if new.reaches_no_bookie and not old.reaches_no_bookie:
+        yield Severity.ERROR, "bookies_unreachable", "", "no registered bookie responds to this machine"
+    elif old.reaches_no_bookie and new.count("rw") + new.count("ro") > len(new.pending_bookies):
+        yield Severity.INFO, "bookies_reachable", "", "bookies respond to this machine again"
     before = {bookie.bookie_id: bookie for bookie in old.bookies}
     for bookie in new.bookies:
-        known = before.pop(bookie.bookie_id, None)
-        if known is None or known.condition != bookie.condition:
-            severity, text = _CONDITIONS[bookie.condition]
+        known, condition = before.pop(bookie.bookie_id, None), new.condition_of(bookie)
+        # Without responses, only the registrations can be compared.
+        previous = known and (known.state.value if new.reaches_no_bookie else old.condition_of(known))
+        if known is None or previous != condition:
+            severity, text = _CONDITIONS[condition]
             if severity is Severity.ERROR and bookie.in_maintenance(new.taken_ms):
                 severity = Severity.WARNING
             if known is None:
                 text = f"is new, and {text}"
-            if bookie.condition == "down":
+            if condition == "down":
                 text = text.replace("does not respond", not_responding(bookie.unreachable_reason))
-            yield severity, f"bookie_{bookie.condition}", bookie.bookie_id, text
+            yield severity, f"bookie_{condition}", bookie.bookie_id, text
         elif _restarted(known, bookie):
             yield Severity.WARNING, "bookie_restarted", bookie.bookie_id, "has restarted"
     for bookie_id in before:

@@ -26,8 +26,8 @@ class Evidence(enum.Enum):
         "BOOKIE_WITHOUT_COOKIE",
         "MAINTENANCE_EXPIRED",
         "METADATA_UNREACHABLE",
-        "NO_WRITABLE_BOOKIE",
     )
+    ANY_RESPONSE = ("NO_BOOKIE_REACHABLE", "NO_WRITABLE_BOOKIE")
     STORE = (
         "METADATA_MIGRATED",
         "METADATA_MIGRATING",
@@ -133,6 +133,8 @@ def _missing_from_cluster(evidence: Evidence, snapshot: Snapshot) -> str:
             return "not all ledgers and bookies have been checked"
         case Evidence.SPARE_SPACE if snapshot.space_forecast.repairs.needed_bytes:
             return "repairs are pending"
+        case Evidence.ANY_RESPONSE | Evidence.OPEN_LEDGERS if snapshot.reaches_no_bookie:
+            return "no bookie responds"
         case Evidence.OPEN_LEDGERS if not snapshot.count("rw"):
             return "no bookie is writable"
         case Evidence.REPLICAS if under_replicated(snapshot) is None:

@@ -44,6 +44,7 @@ from bkctl.monitoring.under_replication import (
     under_replicated,
     unreadable_ledgers,
 )
+from bkctl.quorum.reachability import Failure, Unreachable, find_unreachable
 from bkctl.runtime.connection_errors import TIMEOUT_REASON, names, strip_bookie_prefix
 from bkctl.runtime.text import count_of
 from bkctl.runtime.timestamps import iso_time
@@ -72,7 +73,8 @@ def find_problems(snapshot: Snapshot) -> tuple[Problem, ...]:
     found = [*_check_store(snapshot.store.value or StoreState())]
     if _is_unreadable(snapshot):
         return tuple(found)
-    found += [*_check_metadata(snapshot), *_check_quorums(snapshot), *_check_ledgers(snapshot)]
+    unreachable = _find_unreachable(snapshot)
+    found += [*_check_metadata(snapshot, unreachable), *_check_quorums(snapshot), *_check_ledgers(snapshot)]
     if snapshot.replication.error is not None and snapshot.membership.error is None:
         found.append(_unknown_replication(snapshot.replication.error))
     if snapshot.replication.value is not None:
@@ -88,6 +90,8 @@ def find_problems(snapshot: Snapshot) -> tuple[Problem, ...]:
     found += _check_space(snapshot)
     found += _check_slow_disks(snapshot.bookies)
     found += _check_versions(snapshot)
+    if unreachable:
+        found = [problem for problem in found if problem.code != "BOOKIE_UNREACHABLE"]
     return sort_by_severity(found)
 
 
@@ -155,14 +159,26 @@ def _check_store(store: StoreState) -> Iterator[Problem]:
         yield Problem("METADATA_PARENT_MISSING", Severity.ERROR, "", text)
 
 
-def _check_metadata(snapshot: Snapshot) -> Iterator[Problem]:
+def _find_unreachable(snapshot: Snapshot) -> Unreachable | None:
+    if snapshot.membership.error is not None:  # outdated registrations do not show that bookies are running
+        return None
+    probes = {b.bookie_id: b.space for b in snapshot.bookies if b.state is not BookieState.LOST}
+    failures = {name: Failure(probe.error, probe.fault) for name, probe in probes.items() if probe.error}
+    return find_unreachable(probes, failures)
+
+
+def _check_metadata(snapshot: Snapshot, unreachable: Unreachable | None) -> Iterator[Problem]:
     membership = snapshot.membership
     if membership.error is not None:
         yield Problem("METADATA_UNREACHABLE", Severity.ERROR, "", membership.error)
     elif snapshot.store.error is not None:
         text = f"cannot determine whether the metadata store is current: {snapshot.store.error}"
         yield Problem("METADATA_STATE_UNKNOWN", Severity.WARNING, "", text)
-    if membership.value is not None and snapshot.count("rw") == 0:
+    writable = snapshot.count("rw")
+    if unreachable:
+        yield Problem("NO_BOOKIE_REACHABLE", Severity.ERROR, "", str(unreachable))
+        writable = sum(bookie.state is BookieState.WRITABLE for bookie in snapshot.bookies)
+    if membership.value is not None and not writable:
         yield Problem("NO_WRITABLE_BOOKIE", Severity.ERROR, "", "no bookie is writable")
 
 

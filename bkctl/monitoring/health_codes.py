@@ -84,6 +84,15 @@ _ALL = (
         "bkctl undo list",
     ),
     Explanation(
+        "NO_BOOKIE_REACHABLE",
+        Severity.ERROR,
+        "Bookies are registered, but none responds to this machine, so only the metadata was checked. "
+        "Outside the cluster's network, connect through a SOCKS5 proxy with --proxy-url. Inside it, treat "
+        "this as an outage: the network has failed, or all bookies hang or have just failed. Failed bookies "
+        "appear as BOOKIE_LOST once their sessions expire.",
+        "bkctl bookie ping --all",
+    ),
+    Explanation(
         "NO_WRITABLE_BOOKIE",
         Severity.ERROR,
         "No writable bookie responds, so nothing can be written. Start the bookies that are down. For those "

@@ -112,7 +112,7 @@ def _further(problem: Problem, snapshot: Snapshot) -> Iterator[Remedy]:
     if need := {"REPAIRS_LACK_SPACE": forecast.repairs, "SPARE_SPACE_LOW": forecast.loss}.get(code):
         for bookie_id in need.full_bookies[:1]:
             yield Remedy("see what uses the space", ("gc", "status", *literal(bookie_id)))
-    if bookie is None:
+    if bookie is None or snapshot.reaches_no_bookie:
         return
     store, statistics = snapshot.store.value, bookie.statistics.value
     directories = [each for each in statistics.directories if each.kind == "ledgers"] if statistics else []

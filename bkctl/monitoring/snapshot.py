@@ -784,9 +784,19 @@ class Snapshot:
 
     def describe_bookies(self) -> str:
         """Return the number of bookies in each condition. Those in maintenance count only as `maint`."""
-        words = ["maint" if each.in_maintenance(self.taken_ms) else each.condition for each in self.bookies]
-        shown = ("rw", "ro", *(("maint",) if "maint" in words else ()), "down", "lost")
-        return ", ".join(f"{words.count(word)} {word}" for word in shown)
+        words = ["maint" if b.in_maintenance(self.taken_ms) else self.condition_of(b) for b in self.bookies]
+        down, source = ((), " according to the metadata") if self.reaches_no_bookie else (("down",), "")
+        shown = ("rw", "ro", *(("maint",) if "maint" in words else ()), *down, "lost")
+        return ", ".join(f"{words.count(word)} {word}" for word in shown) + source
+
+    @property
+    def reaches_no_bookie(self) -> bool:
+        """Whether the health checks have found that all registered bookies are unreachable from here."""
+        return any(problem.code == "NO_BOOKIE_REACHABLE" for problem in self.problems)
+
+    def condition_of(self, bookie: Bookie) -> str:
+        """Return the condition to show to a person. If no bookie is reachable, it is the registration."""
+        return bookie.state.value if bookie.reachable or self.reaches_no_bookie else bookie.condition
 
     @property
     def state(self) -> str:

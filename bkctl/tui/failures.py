@@ -6,7 +6,7 @@ from bkctl.monitoring.under_replication import failing_bookies
 
 def state_of(bookie: Bookie, snapshot: Snapshot) -> str:
     """Return a bookie's condition, or `maint` during maintenance, when its absence is not a failure."""
-    return "maint" if bookie.in_maintenance(snapshot.taken_ms) else bookie.condition
+    return "maint" if bookie.in_maintenance(snapshot.taken_ms) else snapshot.condition_of(bookie)
 
 
 class Failures:
@@ -17,7 +17,7 @@ class Failures:
             b.bookie_id for b in snapshot.bookies if state_of(b, snapshot) in ("down", "lost")
         )
         lost = (b.bookie_id for b in snapshot.bookies if state_of(b, snapshot) == "lost")
-        self._missing = {*lost, *failing_bookies(snapshot)}
+        self._missing = {*lost, *(() if snapshot.reaches_no_bookie else failing_bookies(snapshot))}
         self._known = None if snapshot.membership.value is None else {b.bookie_id for b in snapshot.bookies}
         replication = snapshot.replication.value
         markers = () if replication is None else replication.marks

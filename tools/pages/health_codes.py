@@ -17,6 +17,7 @@ SECTIONS = {
         "[Troubleshooting](troubleshooting.md)": [
             "BOOKIE_UNREACHABLE",
             "BOOKIE_READONLY",
+            "NO_BOOKIE_REACHABLE",
             "NO_WRITABLE_BOOKIE",
         ],
         "[Add a bookie](maintenance.md#add-a-bookie)": ["TOO_FEW_WRITABLE"],

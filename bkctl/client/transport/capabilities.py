@@ -32,6 +32,7 @@ from bkctl.errors import (
     BookieHandleNotAvailableError,
     BookKeeperError,
     ClientClosedError,
+    ConnectionFault,
     RequestTimeoutError,
 )
 from bkctl.runtime.tasks import cancel
@@ -154,9 +155,11 @@ class Capabilities:
 
     def _require(self, release: Release) -> None:
         if self.too_old_for(release):
-            raise BookieHandleNotAvailableError(
+            error = BookieHandleNotAvailableError(
                 f"bookie {self._bookie_id} does not support this request: it is older than 4.{release}"
             )
+            error.fault = ConnectionFault.REJECTED
+            raise error
 
     def _start_probe(self, release: Release) -> asyncio.Task[None]:
         """Return the task that probes whether the bookie is too old. Concurrent callers share it."""

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 
 from bkctl.client.transport.handshake import NO_CREDENTIALS, Credentials
 from bkctl.client.transport.pool import BookiePool
-from bkctl.errors import BookieHandleNotAvailableError, CorruptDataError
+from bkctl.errors import BookieHandleNotAvailableError, BookKeeperError, CorruptDataError
 from bkctl.formats.availability import Availability
 from bkctl.formats.entry import Digester
 from bkctl.formats.events import Event
@@ -38,6 +38,7 @@ from bkctl.monitoring.snapshot import (
 from bkctl.monitoring.sources.api import Member, RunningCopies
 from bkctl.monitoring.sources.replication import ObstacleFinder, read_replication
 from bkctl.quorum.lac import NEGATIVE, lac_of_response
+from bkctl.quorum.reachability import Failure
 from bkctl.runtime.tasks import cancel
 from bkctl.streams.owners import StreamOwner, stream_owners
 from bkctl.types import INVALID_ENTRY_ID, BookieId, LedgerId, LedgerMetadata, Versioned
@@ -156,7 +157,11 @@ class LiveSource:
         return Member(bookie_id, state, endpoints, dict(info.properties), has_cookie)
 
     async def space(self, bookie_id: BookieId) -> Space:
-        capacity = await self._pool.channel(bookie_id).capacity()
+        try:
+            capacity = await self._pool.channel(bookie_id).capacity()
+        except BookKeeperError as error:
+            error.fault = Failure.of(error).fault  # a snapshot does not keep the error's class
+            raise
         return Space(capacity.total_bytes, capacity.free_bytes, None if capacity.is_estimate else capacity)
 
     async def statistics(self, member: Member) -> BookieStatistics | None:
