@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 from bkctl.bench.load import Load, Measurement, drive, iso_now
 from bkctl.bench.processes import Processes, describe_machine
+from bkctl.client.reachability import require_bookies
 from bkctl.errors import BookKeeperError, NotFoundError
 from bkctl.operations.progress import ProgressCallback
 from bkctl.types import BookieId, DigestType, LedgerId
@@ -37,6 +38,7 @@ async def measure_bookie(
             raise NotFoundError(
                 f"no writable bookie '{bookie_id}'; 'bkctl bookie list --rw' lists the writable ones"
             )
+        await require_bookies(client)
         processes = await Processes.of(client, [bookie_id])
         facts = describe_machine(processes.file_system())
         channel = client.pool.channel(bookie_id)

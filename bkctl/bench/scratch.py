@@ -5,6 +5,7 @@ from collections.abc import AsyncIterator
 from itertools import repeat
 from typing import TYPE_CHECKING
 
+from bkctl.client.reachability import require_bookies
 from bkctl.operations.ledgers.create import NewLedger, create_or_undo
 from bkctl.operations.progress import ProgressCallback
 from bkctl.runtime.tasks import for_each
@@ -33,6 +34,7 @@ async def scratch_ledgers(
     async def create(group: "list[LedgerWriter]") -> None:
         group.append(await create_or_undo(wanted.create(client, progress=progress), delete))
 
+    await require_bookies(client)
     async with contextlib.AsyncExitStack() as made:
         writers: list[LedgerWriter] = []
         for first in range(0, count, AT_ONCE):

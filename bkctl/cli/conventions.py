@@ -12,6 +12,7 @@ from bkctl.cli.audit import audited_command
 from bkctl.cli.dry_run import dry_run_scope
 from bkctl.cli.event_loop import command_loop, run
 from bkctl.cli.name_lists import accept_name_lists
+from bkctl.cli.next_steps import explain_unreachable
 from bkctl.cli.option_checks import check_options
 from bkctl.cli.options import (
     NO_HEADERS,
@@ -117,7 +118,7 @@ def _add_checks(command: click.Command, name: str) -> None:
                     raise BadInputError(f"--query needs the complete result; leave out --{endless}")
             prepare_query(options)
         check_options(name, arguments)
-        with command_loop():
+        with command_loop(), explain_unreachable(name):
             return callback(**arguments)
 
     command.callback = invoke

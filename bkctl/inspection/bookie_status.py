@@ -18,7 +18,7 @@ from bkctl.formats.service_info import ADMIN_GRPC
 from bkctl.inspection.facts import BookieStatus, LacResponse, validate_metadata
 from bkctl.quorum.lac import NEGATIVE
 from bkctl.replicas.reader import NO_RESPONSE
-from bkctl.runtime.tasks import map_concurrently
+from bkctl.runtime.tasks import map_concurrently, together
 from bkctl.types import INVALID_ENTRY_ID, BookieId, LedgerId, LedgerMetadata, Versioned
 
 BOOKIES_AT_ONCE = 16
@@ -51,17 +51,18 @@ async def query_bookies(
     fences: bool = True,
 ) -> dict[BookieId, BookieStatus]:
     """Query each bookie, with `fences` also for whether the ledger is fenced. Raises MetadataStoreError."""
-    sets = await client.metadata.registration.sets()
 
     async def ask(bookie_id: BookieId) -> BookieStatus:
         answer, lac, last, error = await query_lac(client, ledger_id, bookie_id, digester)
-        status = BookieStatus(bookie_id, sets.state_of(bookie_id), answer, lac, last, error=error)
+        status = BookieStatus(bookie_id, "", answer, lac, last, error=error)
         if fences and answer is not LacResponse.SILENT:
             return await _with_admin_state(client, ledger_id, status)
         return status
 
-    found = await map_concurrently(ask, dict.fromkeys(bookie_ids), BOOKIES_AT_ONCE)
-    return {answer.bookie_id: answer for answer in found}
+    sets, found = await together(
+        client.metadata.registration.sets(), map_concurrently(ask, dict.fromkeys(bookie_ids), BOOKIES_AT_ONCE)
+    )
+    return {each.bookie_id: replace(each, registered=sets.state_of(each.bookie_id)) for each in found}
 
 
 async def query_lac(

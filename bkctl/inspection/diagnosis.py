@@ -33,6 +33,7 @@ class DiagnosisCode(enum.StrEnum):
 
     METADATA_DAMAGED = "METADATA_DAMAGED"
     IMPORT_UNFINISHED = "IMPORT_UNFINISHED"
+    NO_BOOKIE_REACHABLE = "NO_BOOKIE_REACHABLE"
     ENTRIES_LOST = "ENTRIES_LOST"
     RECOVERY_BLOCKED = "RECOVERY_BLOCKED"
     ENTRIES_UNREACHABLE = "ENTRIES_UNREACHABLE"
@@ -107,6 +108,8 @@ def diagnose(facts: LedgerFacts) -> Diagnosis:
         found = [DiagnosisFinding(DiagnosisCode.METADATA_DAMAGED, text)]
         return Diagnosis(found[0].code, text, _next_command(facts, found[0]), None, None, None, tuple(found))
     case = _Case(facts, facts.survey)
+    if facts.unreachable is not None:
+        return _diagnose_from_metadata(case)
     found = sorted((f for rule in _RULES for f in rule(case)), key=lambda finding: _RANKS[finding.code])
     if not found or _RANKS[found[0].code] > _RANKS[DiagnosisCode.HEALTHY]:
         found.insert(0, DiagnosisFinding(DiagnosisCode.HEALTHY, _healthy(case)))
@@ -137,6 +140,14 @@ def diagnose(facts: LedgerFacts) -> Diagnosis:
         findings=tuple(found),
         loss_command=loss_command,
     )
+
+
+def _diagnose_from_metadata(case: "_Case") -> Diagnosis:
+    """Apply only the rules that need no response, because silence is no evidence about the bookies."""
+    bookies = tuple(sorted(case.survey.statuses))
+    verdict = DiagnosisFinding(DiagnosisCode.NO_BOOKIE_REACHABLE, str(case.facts.unreachable), bookies)
+    findings = (verdict, *_import(case), *_marker(case), *_given_up(case))
+    return Diagnosis(verdict.code, verdict.text, "bkctl bookie ping --all", None, None, None, findings)
 
 
 def explain_lack_of_space(facts: LedgerFacts) -> str | None:

@@ -9,6 +9,7 @@ from bkctl.errors import MetadataSerializationError
 from bkctl.formats.entry_set import EntrySet
 from bkctl.formats.recovery_adds import RecoveryAdds
 from bkctl.quorum.gaps import Gap, GapFinder, Stripe
+from bkctl.quorum.reachability import Unreachable
 from bkctl.runtime.connection_errors import strip_bookie_prefix
 from bkctl.types import BookieId, LedgerId, LedgerMetadata
 
@@ -131,6 +132,7 @@ class LedgerFacts:
     `survey` is None if the metadata cannot be used, and `damage` then says why. `moved` says whether entries
     were confirmed or stored between two checks of an unclosed ledger, and is None after a single check.
     `corrupt` has the entries with only corrupt replicas on the responding bookies, as far as they were read.
+    `unreachable` is set if no bookie of the whole cluster responds.
     """
 
     ledger_id: LedgerId
@@ -142,6 +144,12 @@ class LedgerFacts:
     repairs_enabled: bool = True
     corrupt: EntrySet | None = None
     stream: "StreamOwner | None" = None
+    unreachable: Unreachable | None = None
+
+
+def are_all_silent(statuses: BookieStatuses) -> bool:
+    """Return whether none of the queried bookies has responded."""
+    return all(status.response is LacResponse.SILENT for status in statuses.values())
 
 
 def known_end(metadata: LedgerMetadata, statuses: BookieStatuses) -> int:

@@ -1,8 +1,10 @@
 """Gathers the facts for `diagnosis` from the cluster, without fencing or changing anything."""
 
 import asyncio
+from dataclasses import replace
 
 from bkctl.client.bookkeeper import BookKeeper
+from bkctl.client.reachability import probe_bookies
 from bkctl.errors import BookKeeperError, CorruptDataError, MetadataSerializationError
 from bkctl.formats.entry_set import EntrySet, step_of
 from bkctl.formats.loss_record import LossRecord
@@ -14,12 +16,14 @@ from bkctl.inspection.facts import (
     LedgerFacts,
     ReplicaSurvey,
     UnderreplicationMarker,
+    are_all_silent,
 )
 from bkctl.inspection.replicas import survey_replicas
 from bkctl.metadata.store import MetadataStore
 from bkctl.replicas.fragments import segments_with_ends
 from bkctl.replicas.lost_entries import find_unreadable
 from bkctl.replicas.sources import mean_entry_bytes
+from bkctl.runtime.tasks import together
 from bkctl.streams.owners import stream_owners
 from bkctl.types import LedgerId, MetadataState
 
@@ -34,20 +38,31 @@ async def gather_facts(
     Raises NoSuchLedgerOnMetadataServerError, MetadataStoreError or UnauthorizedAccessError.
     """
     store = client.metadata
+    facts, writable, disabled, owners = await together(
+        _gather_from_bookies(client, ledger_id, password, watch_s),
+        store.registration.writable(),
+        store.underreplication.disabled_stat(),
+        stream_owners(store.tree, store.root, [ledger_id]),
+    )
+    return replace(
+        facts, writable=frozenset(writable), repairs_enabled=disabled is None, stream=owners.get(ledger_id)
+    )
+
+
+async def _gather_from_bookies(
+    client: BookKeeper, ledger_id: LedgerId, password: bytes | None, watch_s: float
+) -> LedgerFacts:
     try:
         found, moved = await _observe(client, ledger_id, password, watch_s)
     except MetadataSerializationError as error:
         return LedgerFacts(ledger_id, None, str(error))
-    return LedgerFacts(
-        ledger_id,
-        found,
-        moved=moved,
-        writable=frozenset(await store.registration.writable()),
-        mark=await _read_marker(store, ledger_id),
-        repairs_enabled=await store.underreplication.disabled_stat() is None,
-        corrupt=None if moved else await _find_corrupt(client, found),
-        stream=(await stream_owners(store.tree, store.root, [ledger_id])).get(ledger_id),
-    )
+    facts = LedgerFacts(ledger_id, found, moved=moved)
+    if moved:
+        return replace(facts, mark=await _read_marker(client.metadata, ledger_id))
+    mark, corrupt = await together(_read_marker(client.metadata, ledger_id), _find_corrupt(client, found))
+    if are_all_silent(found.statuses) and (unreachable := await probe_bookies(client)):
+        return LedgerFacts(ledger_id, found, mark=mark, unreachable=unreachable)
+    return replace(facts, mark=mark, corrupt=corrupt)
 
 
 async def _find_corrupt(client: BookKeeper, found: ReplicaSurvey) -> EntrySet | None:
@@ -82,7 +97,7 @@ async def _observe(
     """Return the later survey, and whether the ledger changed between the two checks."""
     metadata = (await read_valid_metadata(client, ledger_id)).value
     if metadata.closed or not watch_s:
-        return await survey_replicas(client, ledger_id, password=password), None
+        return await survey_replicas(client, ledger_id, password=password, metadata=metadata), None
     digester = checked_digester(ledger_id, metadata, password)
     before = await query_bookies(client, ledger_id, metadata.last_segment.ensemble, digester, fences=False)
     await asyncio.sleep(watch_s)

@@ -48,14 +48,15 @@ async def survey_replicas(
     password: bytes | None = None,
     one_by_one: bool = False,
     fences: bool = True,
+    metadata: LedgerMetadata | None = None,
 ) -> ReplicaSurvey:
     """Survey the entries first..last, or all. `one_by_one` reads entries if a bookie provides no list.
 
     If the ledger was moved meanwhile or is not closed, the survey is repeated, because missing replicas may
-    have been in flight. Raises NoSuchLedgerOnMetadataServerError, MetadataStoreError,
-    UnauthorizedAccessError.
+    have been in flight. A caller that has just read the valid `metadata` may pass it. Raises
+    NoSuchLedgerOnMetadataServerError, MetadataStoreError, UnauthorizedAccessError.
     """
-    metadata = (await read_valid_metadata(client, ledger_id)).value
+    metadata = metadata or (await read_valid_metadata(client, ledger_id)).value
     end: int | None = None
     for surveys_left in reversed(range(_SURVEYS_MAX)):
         found = await survey_metadata(

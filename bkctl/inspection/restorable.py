@@ -5,6 +5,7 @@ from dataclasses import replace
 from typing import NamedTuple
 
 from bkctl.client.bookkeeper import BookKeeper
+from bkctl.client.reachability import require_bookies
 from bkctl.errors import MetadataSerializationError
 from bkctl.formats.entry import Digester
 from bkctl.inspection.bookie_status import query_bookies
@@ -15,6 +16,7 @@ from bkctl.inspection.facts import (
     LacResponse,
     LedgerFacts,
     ReplicaSurvey,
+    are_all_silent,
     validate_metadata,
 )
 from bkctl.inspection.replicas import survey_bookie, survey_metadata
@@ -38,7 +40,7 @@ class Restorability(NamedTuple):
 async def check_restorable(
     client: BookKeeper, ledger_id: LedgerId, metadata: LedgerMetadata
 ) -> Restorability:
-    """Query the bookies that `metadata` names. Raises MetadataStoreError.
+    """Query the bookies that `metadata` names. Raises MetadataStoreError or BookiesUnreachableError.
 
     Each entry of a closed ledger must be on one of them. For an unclosed ledger, all bookies of the last
     segment must have their entries, because one that has deleted them denies them, and a recovery could then
@@ -52,6 +54,8 @@ async def check_restorable(
     if metadata.closed and metadata.last_entry_id < 0:
         return Restorability(None)
     found = await survey_metadata(client, ledger_id, metadata, one_by_one=True, ends_only=True, fences=False)
+    if are_all_silent(found.statuses):
+        await require_bookies(client)
     if displaced := [replica.bookie_id for replica in found.replicas if replica.is_displaced]:
         return Restorability(
             f"{displaced[0]} has another ledger with this id, whose entries readers would get"

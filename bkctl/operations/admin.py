@@ -45,7 +45,8 @@ class BookKeeperAdmin(
 
     Create it with `connect`, and use it as an async context manager or call `close`. Operations never print
     or prompt; they report progress and warnings through their `progress` callback. Every operation may raise
-    MetadataStoreError.
+    MetadataStoreError. One that checks, copies or writes replicas raises BookiesUnreachableError, before any
+    change, if no registered bookie responds to this machine.
     """
 
     @classmethod

@@ -75,7 +75,8 @@ class StateLine(Widget):
         snapshot = frame.snapshot
         state = snapshot.state if snapshot.membership.value is not None else "unhealthy"
         left.append(f"{self._cluster}  ", palette.text)
-        left.append(f"{_STATE_SIGNS[state]} {state}  ", f"bold {palette.of_state(state)}")
+        verdict = "no bookie reachable" if snapshot.reaches_no_bookie else state
+        left.append(f"{_STATE_SIGNS[state]} {verdict}  ", f"bold {palette.of_state(state)}")
         states = Counter(state_of(bookie, snapshot) for bookie in snapshot.bookies)
         for word in ("rw", "ro", "maint", "down", "lost"):
             number = states[word]

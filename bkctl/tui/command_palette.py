@@ -70,7 +70,7 @@ class TopCommands(Provider):
             return
         for bookie in snapshot.bookies[:_BOOKIES_MAX]:
             open_it = partial(top.open_place, "bookie", bookie.bookie_id)
-            yield f"bookie {bookie.bookie_id}", bookie.condition, open_it
+            yield f"bookie {bookie.bookie_id}", snapshot.condition_of(bookie), open_it
         for row in () if snapshot.page.value is None else snapshot.page.value.rows:
             open_it = partial(top.open_place, "ledger", str(row.ledger_id))
             yield f"ledger {row.ledger_id}", escape(row.state.lower()), open_it

@@ -304,7 +304,9 @@ async def _check_bookies(
     uri: str, check_bookie: Callable[["BookieChannel", "RegistrationClient"], Awaitable[list[Check]]]
 ) -> list[Check]:
     """Run a check on each registered bookie."""
+    from bkctl.client.bookkeeper import client_over
     from bkctl.client.factory import temporary_pool
+    from bkctl.client.reachability import probe_bookies
     from bkctl.runtime.tasks import map_concurrently
 
     try:
@@ -313,6 +315,12 @@ async def _check_bookies(
             checks = await map_concurrently(
                 lambda each: check_bookie(pool.channel(each), store.registration), sorted(bookies), _AT_ONCE
             )
+            if not any(check.state is CheckState.OK for found in checks for check in found):
+                async with client_over(store) as client:
+                    if unreachable := await probe_bookies(client):
+                        return [
+                            Check(CheckArea.TLS, "offer", CheckState.PROBLEM, "bookies", str(unreachable))
+                        ]
     except BkctlError as error:
         return [Check(CheckArea.TLS, "offer", CheckState.UNKNOWN, "bookies", str(error))]
     return [check for found in checks for check in found]

@@ -2,7 +2,7 @@
 
 import functools
 import inspect
-from collections.abc import Callable, Coroutine, Iterable
+from collections.abc import Awaitable, Callable, Coroutine, Iterable
 from typing import TYPE_CHECKING, Any, TypeVar, Unpack, cast
 
 from bkctl.errors import RefusedError
@@ -16,7 +16,9 @@ if TYPE_CHECKING:
     from bkctl.client.transport.handshake import Credentials
     from bkctl.config.security import AccessSettings
     from bkctl.metadata.store import MetadataStore
+    from bkctl.operations.bookies.stop_check import StopCheck
 
+T = TypeVar("T")
 Method = TypeVar("Method", bound=Callable[..., Coroutine[Any, Any, Any]])
 
 
@@ -38,6 +40,23 @@ class AdminBase:
     def _require_writable(self, changes: bool = True) -> None:
         if changes and self._read_only:
             raise RefusedError("the admin's context is read-only; nothing was changed")
+
+    async def _require_bookies(self) -> None:
+        """Raise BookiesUnreachableError if no registered bookie responds to this machine."""
+        from bkctl.client.reachability import require_bookies
+
+        await require_bookies(self._client)
+
+    async def _with_bookies(self, query: Awaitable[T]) -> T:
+        """Await a query that changes nothing, concurrently with `_require_bookies`."""
+        from bkctl.client.reachability import with_bookies
+
+        return await with_bookies(self._client, query)
+
+    async def _confirm_objections(self, check: "StopCheck | None") -> None:
+        """Raise BookiesUnreachableError if a stop check has counted bookies as down that are unreachable."""
+        if check is not None and check.unresponsive and not check.ok:
+            await self._require_bookies()
 
     @property
     def _store(self) -> "MetadataStore":

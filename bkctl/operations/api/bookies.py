@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING
 from bkctl.client.arguments import NON_NEGATIVE, checked, integer, optional, whole_limit
 from bkctl.operations.api.base import AdminBase, changing, undoable
 from bkctl.operations.api.declaration import unless_raised
+from bkctl.operations.bookies import control
 from bkctl.operations.bookies.common import parse_bookie_id
 from bkctl.operations.progress import ProgressCallback
 
@@ -36,9 +37,7 @@ class BookieOperations(AdminBase):
             BookieHandleNotAvailableError: The bookie is not registered or does not respond.
             NotFoundError: It has neither an admin service nor an HTTP admin API.
         """
-        from bkctl.operations.bookies.control import read_mode
-
-        return await read_mode(self._store, parse_bookie_id(bookie_id), self._admin_access)
+        return await control.read_mode(self._store, parse_bookie_id(bookie_id), self._admin_access)
 
     @changing(succeeded=unless_raised)
     async def set_read_only(self, bookie_id: str, read_only: bool = True) -> "BookieMode":
@@ -55,9 +54,9 @@ class BookieOperations(AdminBase):
             BookieHandleNotAvailableError: The bookie is not registered or does not respond.
             NotFoundError: It has neither an admin service nor an HTTP admin API.
         """
-        from bkctl.operations.bookies.control import set_read_only
-
-        return await set_read_only(self._store, parse_bookie_id(bookie_id), read_only, self._admin_access)
+        return await control.set_read_only(
+            self._store, parse_bookie_id(bookie_id), read_only, self._admin_access
+        )
 
     @changing(succeeded=unless_raised)
     async def flush_bookie(self, bookie_id: str) -> float:
@@ -332,4 +331,5 @@ class BookieOperations(AdminBase):
         """
         from bkctl.operations.bookies.rename import replace_bookie
 
+        await self._require_bookies()
         return await replace_bookie(self._client, plan, ledgers_per_second, progress, apply=not dry_run)

@@ -80,7 +80,7 @@ class CheckOperations(AdminBase):
 
         if not (stopping := parse_bookie_ids(bookies)):
             raise BadInputError("no bookie was given; pass at least one bookie id")
-        return await check_stop(
+        check = await check_stop(
             self._store,
             self._credentials,
             stopping,
@@ -90,6 +90,8 @@ class CheckOperations(AdminBase):
             listed_max=max_listed,
             progress=progress,
         )
+        await self._confirm_objections(check)
+        return check
 
     @checked(ledgers=with_method("a list", "__iter__", "__aiter__"), entries_per_second=optional(POSITIVE))
     async def verify_ledgers(
@@ -135,7 +137,9 @@ class CheckOperations(AdminBase):
                 for ledger in ledgers:
                     yield scope(ledger)
 
-        return await verify_ledgers(self._client, scopes(), entries_per_second, on_bad, on_ledger, progress)
+        return await self._with_bookies(
+            verify_ledgers(self._client, scopes(), entries_per_second, on_bad, on_ledger, progress)
+        )
 
     @checked()
     @undoable(
@@ -169,6 +173,7 @@ class CheckOperations(AdminBase):
         ledger_ids, done = None if ledgers is None else ledger_id_list(ledgers), 0
         checks = _ReplicationChecks()
         passing = ("whole",) if ledger_ids is not None and len(ledger_ids) == 1 else ("whole", "gone")
+        await self._require_bookies()
         with report_step(progress, "ledgers", None if ledger_ids is None else len(ledger_ids)) as update:
             async with aclosing(check_replication(self._client, ledger_ids, clear=clear_markers)) as batches:
                 async for batch in batches:
@@ -290,6 +295,7 @@ class CheckOperations(AdminBase):
 
         self._require_writable()
         result = result or SelfTestResult()
+        await self._require_bookies()
         with without_undo(self._store):
             await self_test(self._client, result, progress)
         return result

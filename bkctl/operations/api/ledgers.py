@@ -270,4 +270,5 @@ class LedgerOperations(AdminBase):
 
         sizes = ensemble_size, write_quorum_size, ack_quorum_size
         RequestedReplication(*sizes, names=ARGUMENT_NAMES)  # checks that they agree
+        await self._require_bookies()
         return await import_ledgers(self._client, source, sizes, progress, new_ids=new_ids)

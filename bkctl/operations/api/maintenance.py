@@ -70,6 +70,8 @@ class MaintenanceOperations(AdminBase):
         result = await maintenance.reserve(self._store, self._credentials, request, progress)
         if result:
             await maintenance.warn_of_apache(self._store, sorted(request.bookies), progress)
+        else:
+            await self._confirm_objections(result.check)
         return result
 
     async def check_maintenance(
@@ -92,7 +94,9 @@ class MaintenanceOperations(AdminBase):
         from bkctl.operations.bookies.maintenance import MaintenanceRequest, check_request
 
         request = MaintenanceRequest(parse_bookie_ids(bookies), DEFAULT_MAINTENANCE_S, extend=extend)
-        return await check_request(self._store, self._credentials, request, progress)
+        check = await check_request(self._store, self._credentials, request, progress)
+        await self._confirm_objections(check)
+        return check
 
     @changing(succeeded=unless_raised)
     async def stop_maintenance(
@@ -185,7 +189,9 @@ class MaintenanceOperations(AdminBase):
         from bkctl.operations.bookies.rolling_restart import RestartOptions, preview_rolling_restart
 
         options = RestartOptions(DEFAULT_BOOKIE_TIMEOUT_S, 0, frozenset())
-        return await preview_rolling_restart(self._store, self._credentials, plan, options, progress)
+        return await self._with_bookies(
+            preview_rolling_restart(self._store, self._credentials, plan, options, progress)
+        )
 
     @changing(
         succeeded=lambda result: result.error is None,
@@ -235,5 +241,6 @@ class MaintenanceOperations(AdminBase):
         _DURATION("the sum of bookie_timeout_s and pause_s", bookie_timeout_s + pause_s)
         options = RestartOptions(bookie_timeout_s, pause_s, parse_ignored(ignore), environment)
         result = RollingRestartResult() if result is None else result
+        await self._require_bookies()
         await RollingRestart(self._store, self._credentials, plan, options, result, progress).run()
         return result

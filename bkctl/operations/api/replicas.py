@@ -86,8 +86,15 @@ class ReplicaOperations(AdminBase):
             else nullcontext() as preview
         ):
             streamed = StreamedScan(preview, listed) if preview else None
-            return await plan_decommission(
-                client, parsed, progress, only_if_down=only_if_down, streamed=streamed, also_leaving=others
+            return await self._with_bookies(
+                plan_decommission(
+                    client,
+                    parsed,
+                    progress,
+                    only_if_down=only_if_down,
+                    streamed=streamed,
+                    also_leaving=others,
+                )
             )
 
     async def plan_decommission_loss(
@@ -116,7 +123,7 @@ class ReplicaOperations(AdminBase):
         """
         from bkctl.operations.bookies.decommission import parse_entry_ranges, plan_loss
 
-        return await plan_loss(self._client, plan, parse_entry_ranges(entries), progress)
+        return await self._with_bookies(plan_loss(self._client, plan, parse_entry_ranges(entries), progress))
 
     @undoable(succeeded=lambda result: result.removed, targets=("bookie_id",))
     async def decommission(
@@ -157,6 +164,7 @@ class ReplicaOperations(AdminBase):
             bytes_per_second, grace_s, given_up=plan.accepted_loss, excluded=plan.also_leaving
         )
         result = result or DecommissionResult()
+        await self._require_bookies()
         await Decommission(self._client, plan, options, result, progress).run()
         return result
 
@@ -212,7 +220,7 @@ class ReplicaOperations(AdminBase):
 
         moves: list[FragmentMove] = []
         recovery = plan if isinstance(plan, RecoveryPlan) else plan.recovery
-        await preview_moves(self._client, recovery, on_move or moves.append, progress)
+        await self._with_bookies(preview_moves(self._client, recovery, on_move or moves.append, progress))
         return moves
 
     @undoable(succeeded=lambda result: not result.failed, targets=("bookies",))
@@ -257,6 +265,7 @@ class ReplicaOperations(AdminBase):
 
         options = RecoveryOptions(bytes_per_second, grace_s, plan.skip_open, ignore_space=ignore_space)
         result = result or MoveResult()
+        await self._require_bookies()
         await recover_bookies(self._client, plan, options, result, on_ledger, progress)
         if collect_garbage and EvacuationOutcome.OK in result.outcomes.values():
             result.collecting = await free_moved_replicas(
@@ -275,7 +284,7 @@ class ReplicaOperations(AdminBase):
         """
         from bkctl.operations.bookies.replicate import plan_replication
 
-        return await plan_replication(self._client, ledger_id_list(ledgers))
+        return await self._with_bookies(plan_replication(self._client, ledger_id_list(ledgers)))
 
     @undoable(succeeded=_is_replicated)
     async def replicate(
@@ -309,6 +318,7 @@ class ReplicaOperations(AdminBase):
         """
         from bkctl.operations.bookies.replicate import replicate_ledgers
 
+        await self._require_bookies()
         return await replicate_ledgers(
             self._client, plan, bytes_per_second, grace_s, on_ledger, progress, ignore_space=ignore_space
         )
@@ -339,8 +349,10 @@ class ReplicaOperations(AdminBase):
         from bkctl.operations.bookies.accept_loss import plan_loss_acceptance
 
         parsed = LedgerId(ledger_id)
-        return await plan_loss_acceptance(
-            self._client, parsed, parse_bookie_ids(lost_bookies), progress, self._admin_access
+        return await self._with_bookies(
+            plan_loss_acceptance(
+                self._client, parsed, parse_bookie_ids(lost_bookies), progress, self._admin_access
+            )
         )
 
     @undoable(succeeded=unless_raised, targets=("ledger_id",))
@@ -363,6 +375,7 @@ class ReplicaOperations(AdminBase):
         """
         from bkctl.operations.bookies.accept_loss import accept_loss
 
+        await self._require_bookies()
         return await accept_loss(self._client, plan, progress)
 
     async def plan_rebalance(
@@ -389,7 +402,7 @@ class ReplicaOperations(AdminBase):
         """
         from bkctl.operations.bookies.rebalance import plan_rebalance
 
-        return await plan_rebalance(self._client, max_skew, max_bytes, progress)
+        return await self._with_bookies(plan_rebalance(self._client, max_skew, max_bytes, progress))
 
     @undoable(succeeded=lambda result: not result.failed)
     async def rebalance(
@@ -429,6 +442,7 @@ class ReplicaOperations(AdminBase):
         from bkctl.operations.bookies.recover import MoveResult, RecoveryOptions
 
         result = result or MoveResult()
+        await self._require_bookies()
         await rebalance(self._client, plan, RecoveryOptions(bytes_per_second), result, on_ledger, progress)
         moved = (move.replicas for move in plan.balance.moves)
         sources = {

@@ -4,6 +4,7 @@ from collections.abc import Collection, Mapping
 
 from bkctl.autorecovery.auditor.bookie_check import ledger_bookies
 from bkctl.client.bookkeeper import BookKeeper
+from bkctl.client.reachability import require_bookies
 from bkctl.config.security import admin_access
 from bkctl.errors import BadInputError, BkctlError
 from bkctl.formats.loss_record import has_loss_record
@@ -27,6 +28,7 @@ async def plan_losses(
     the store has gone back in time.
     """
     await client.metadata.shards.require_current("cannot determine whether entries are lost")
+    await require_bookies(client)
     named: set[BookieId] = set()
     recorded: set[LedgerId] = set()
 

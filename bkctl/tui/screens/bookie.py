@@ -103,7 +103,7 @@ class BookieView(View):
 
 
 def _identity(frame: Frame, bookie: Bookie, statistics: BookieStatistics, palette: Palette) -> Iterable[Text]:
-    state = state_text(bookie.condition, palette)
+    state = state_text(frame.snapshot.condition_of(bookie), palette)
     trouble = frame.error_text(bookie.space)
     reasons = "; ".join(statistics.readonly_reasons)
     if trouble or reasons:

@@ -7,7 +7,7 @@ import shlex
 import subprocess
 import sys
 from contextlib import nullcontext
-from unittest.mock import Mock
+from unittest.mock import MagicMock, Mock
 
 import pytest
 
@@ -380,7 +380,11 @@ def test_no_part_of_an_invalid_pipeline_runs(commands, line):
 
 
 def test_the_status_line_does_not_keep_a_state_that_a_command_has_put_in_doubt(uri, monkeypatch):
-    session, first, second = new_session(metadata_uri=uri), Mock(returncode=0), Mock(returncode=None)
+    session, first, second = (
+        new_session(metadata_uri=uri),
+        MagicMock(returncode=0),
+        MagicMock(returncode=None),
+    )
     monkeypatch.setattr(Background, "_start", Mock(side_effect=[first, second]))
     background = Background(session, lambda: None)
     background.check_health()
@@ -401,7 +405,7 @@ def test_the_status_line_does_not_keep_a_state_that_a_command_has_put_in_doubt(u
     ("codes", "state"), [([0], "healthy"), ([11, 124, 0], "healthy"), ([10] * 4, "unhealthy")]
 )
 def test_an_idle_status_line_rechecks_a_problem_a_few_times(uri, monkeypatch, codes, state):
-    start, clock = Mock(side_effect=[Mock(returncode=code) for code in codes]), Mock(return_value=0)
+    start, clock = Mock(side_effect=[MagicMock(returncode=code) for code in codes]), Mock(return_value=0)
     monkeypatch.setattr(Background, "_start", start)
     monkeypatch.setattr("bkctl.cli.commands.repl.background.time", Mock(monotonic=clock))
     background = Background(new_session(metadata_uri=uri), lambda: None)

@@ -60,6 +60,8 @@ class ScriptedBookie:
             return request_v3.encode_response(request, code, **fields)
         if isinstance(request, pb.Request) and request.HasField("getListOfEntriesOfLedgerRequest"):
             return self._list(request)
+        if isinstance(request, pb.Request) and request.HasField("getBookieInfoRequest"):
+            return request_v3.encode_response(request, ResultCode.EBADREQ)  # it has no disks
         if _is_plain_v3_read(request):  # the client's version probe, after another bookie was faster
             code, body = self._read(request.readRequest.ledgerId, request.readRequest.entryId)
             return request_v3.encode_response(request, code, **({"body": body} if body else {}))

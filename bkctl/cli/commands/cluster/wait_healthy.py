@@ -39,6 +39,7 @@ _NOT_AWAITED = (
     "ENTRY_LOGS_KEPT",
 )
 # While one of these lasts, the next step of a restart could take the last replica, so no mute hides it.
+_INCLUDES = {"NO_BOOKIE_REACHABLE": ("BOOKIE_UNREACHABLE", "NO_WRITABLE_BOOKIE")}  # for --fail-on
 _NEVER_MUTED = (_UNREACHABLE, _UNDER_REPLICATED, "DATA_INCOMPLETE", "DIRECTORY_RESTORING")
 _FRESH_MS = 4_000  # a response may take 3 s, and its snapshot a little longer
 _COLUMNS = [
@@ -198,7 +199,9 @@ class _Wait:
                 ]
                 self._tell({(p.code, p.subject): p for p in counting}, snapshot.taken_ms)
                 for problem in counting:
-                    if problem.code in self._fail_on:
+                    if any(
+                        code in self._fail_on for code in (problem.code, *_INCLUDES.get(problem.code, ()))
+                    ):
                         return problem.code
                 self._unknown = self._find_unknown(snapshot)
                 if any(map(self._holds_up, counting)) or not _is_fresh(snapshot):

@@ -62,8 +62,11 @@ def create(
 
 async def _create(uri: str, wanted: "NewLedger") -> Row:
     from bkctl.client.bookkeeper import BookKeeper
+    from bkctl.client.reachability import require_bookies
 
     async with await BookKeeper.connect(uri) as client:
+        if wanted.ledger_id is not None:  # the bookies may have a deleted ledger with this id
+            await require_bookies(client)
         if is_dry_run():
             await wanted.check(client, show_notice, stays_open=True)
         with_id = "" if wanted.ledger_id is None else f" with the id {wanted.ledger_id}"

@@ -71,7 +71,8 @@ def diagnose(
     whether the ledger is being written or repaired, and what to do next. It changes nothing and does not
     fence the ledger. The verdict is one of HEALTHY, WRITER_ALIVE, WRITER_UNKNOWN (the ledger is open, and no
     entry was added during the check), BOOKIES_DOWN, REPLICAS_MISSING, WRITE_BLOCKED, IMPORT_UNFINISHED,
-    RECOVERY_RUNNING, RECOVERY_NEEDED, ENTRIES_UNREACHABLE, RECOVERY_BLOCKED, ENTRIES_LOST, METADATA_DAMAGED.
+    RECOVERY_RUNNING, RECOVERY_NEEDED, ENTRIES_UNREACHABLE, RECOVERY_BLOCKED, ENTRIES_LOST, METADATA_DAMAGED,
+    NO_BOOKIE_REACHABLE (no bookie of the cluster responds to this machine).
 
     To find corrupt entries, it reads up to 32 MiB of the ledger. 'bkctl ledger verify' reads all of it.
 
@@ -182,7 +183,7 @@ def _lines(facts: "LedgerFacts", found: "Diagnosis") -> Iterator[str]:
     from bkctl.streams.owners import describe_streams
 
     if facts.survey is not None:
-        yield from _ledger_lines(facts.survey)
+        yield from _ledger_lines(facts.survey, only_metadata=facts.unreachable is not None)
         if facts.stream is not None:
             yield f"it belongs to {one_line(describe_streams([facts.stream]))}"
         yield ""
@@ -196,12 +197,13 @@ def _lines(facts: "LedgerFacts", found: "Diagnosis") -> Iterator[str]:
         yield f"if the data is permanently lost: {one_line(found.loss_command or '')}"
 
 
-def _ledger_lines(survey: "ReplicaSurvey") -> Iterator[str]:
+def _ledger_lines(survey: "ReplicaSurvey", *, only_metadata: bool) -> Iterator[str]:
     metadata = survey.metadata
     sizes = f"{metadata.ensemble_size}/{metadata.write_quorum_size}/{metadata.ack_quorum_size}"
     end = "last entry" if metadata.closed else "last add confirmed"
+    last = "unknown" if only_metadata and not metadata.closed else survey.last_entry_id
     yield (
-        f"ledger {survey.ledger_id}: {metadata.state.name}, {end} {survey.last_entry_id}, E/Qw/Qa {sizes},"
+        f"ledger {survey.ledger_id}: {metadata.state.name}, {end} {last}, E/Qw/Qa {sizes},"
         f" {count_of(len(metadata.segments), 'segment')}"
     )
     for bookie in _bookies(survey):
@@ -218,7 +220,7 @@ def _ledger_lines(survey: "ReplicaSurvey") -> Iterator[str]:
             words.append("replicas unknown")
         else:
             words.append(f"{bookie['expected'] - bookie['missing']:,} of {bookie['expected']:,} replicas")
-        if bookie["answer"] == "silent":
+        if bookie["answer"] == "silent" and not only_metadata:
             words.append(not_responding(survey.statuses[bookie["bookie_id"]].reason))
         role = "" if bookie["last_ensemble"] else " (earlier ensemble)"
         yield f"  {one_line(bookie['bookie_id'])}{role}: {', '.join(words)}"

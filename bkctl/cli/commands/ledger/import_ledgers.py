@@ -88,6 +88,7 @@ def import_(
 
 async def _check(source: str | BinaryIO, sizes: "QuorumSizes", *, new_ids: bool) -> "LedgerImportResult":
     from bkctl.client.bookkeeper import BookKeeper
+    from bkctl.client.reachability import require_bookies
     from bkctl.operations.ledgers.import_ import check_archive, check_import
 
     try:
@@ -97,6 +98,7 @@ async def _check(source: str | BinaryIO, sizes: "QuorumSizes", *, new_ids: bool)
         note(f"only the file was checked: {error}")
         return checked
     async with await BookKeeper.connect(metadata_uri_to_plan()) as client:
+        await require_bookies(client)
         return await check_import(client, source, sizes, show_notice, new_ids=new_ids)
 
 

@@ -21,7 +21,6 @@ from bkctl.cli.description import emit_sentences
 from bkctl.cli.dry_run import predict_failures
 from bkctl.cli.option_checks import check_columns
 from bkctl.cli.render import Column, Row
-from bkctl.cli.run_admin import run_on_store
 from bkctl.cli.shared import ledger_sentences
 from bkctl.cli.shared.id_lists import listed_ledgers
 from bkctl.cli.shared.ledger_rows import with_stream
@@ -37,7 +36,7 @@ if TYPE_CHECKING:
     from bkctl.metadata.store import MetadataStore
     from bkctl.operations.ledgers.impact import LedgerImpact
 
-_RECOVERIES_AT_ONCE = 16
+_RECOVERIES_AT_ONCE = 64
 _RECOVERY_COLUMNS = [
     Column("ledger_id"),
     Column("state"),
@@ -124,7 +123,11 @@ def _impact(
     uri: str, ledger_ids: Sequence[LedgerId], password: bytes | None
 ) -> "tuple[LedgerImpact, list[LedgerId]]":
     """Return what depends on the ledgers, and those of them that are not closed."""
+    import asyncio
+
+    from bkctl.client.reachability import require_bookies
     from bkctl.operations.ledgers.impact import measure_impact
+    from bkctl.runtime.tasks import cancel
 
     unclosed: list[LedgerId] = []
     errors: list[BkctlError] = []
@@ -138,7 +141,18 @@ def _impact(
         if error := _password_error(ledger_id, found, password):
             errors.append(error)
 
-    impact = run_on_store(uri, lambda store: measure_impact(store, ledger_ids, on_ledger))
+    async def measure(client: "BookKeeper", _progress: ProgressCallback) -> "LedgerImpact":
+        # A recovery that reaches no bookie would leave the ledger IN_RECOVERY, which ends its writer later.
+        check = asyncio.create_task(require_bookies(client))
+        try:
+            impact = await measure_impact(client.metadata, ledger_ids, on_ledger)
+            if unclosed:
+                await check
+            return impact
+        finally:
+            await cancel([check])
+
+    impact = run_on_client(uri, measure)
     require_any(impact, len(ledger_ids))
     predict_failures([*impact.missing, *errors], len(ledger_ids))
     return impact, unclosed

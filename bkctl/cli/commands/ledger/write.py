@@ -187,8 +187,10 @@ _COLUMNS: list[Column] = [
 async def _check(uri: str, wanted: "NewLedger", existing: LedgerId | None, keep_open: bool) -> None:
     """Raise the error with which `_write` would fail to get its ledger."""
     from bkctl.client.bookkeeper import BookKeeper
+    from bkctl.client.reachability import require_bookies
 
     async with await BookKeeper.connect(uri) as client:
+        await require_bookies(client)
         if existing is None:
             await wanted.check(client, show_notice, stays_open=keep_open)
         else:
@@ -225,6 +227,7 @@ async def _write(
     ids: TextIO | None,
 ) -> Row:
     from bkctl.client.bookkeeper import BookKeeper
+    from bkctl.client.reachability import require_bookies
     from bkctl.operations.ledgers.appender import EntryAppender
     from bkctl.operations.ledgers.create import attach_writer
     from bkctl.operations.ledgers.discard import discard_if_empty
@@ -236,6 +239,7 @@ async def _write(
         close_linger_ms=_LINGER_MS,
         frame_bytes_max=source.frame_bytes,
     ) as client:
+        await require_bookies(client)
         if existing is None:
             writer = await wanted.create(client, keep_open=keep_open, progress=show_notice)
         else:

@@ -31,6 +31,7 @@ async def check_creation(
     A writer also needs bookies for a ledger with these `sizes`, and the lock of the stream `locked`.
     """
     from bkctl.client.bookkeeper import BookKeeper
+    from bkctl.client.reachability import require_bookies
     from bkctl.operations.ledgers.create import check_placement
     from bkctl.streams.default_namespace import bind_default_namespace
 
@@ -47,6 +48,8 @@ async def check_creation(
             if locked is not None and await logs.store.exists(locked):
                 await require_no_writer(logs, locked)
         if sizes is not None:
+            if is_dry_run():
+                await require_bookies(client)
             await check_placement(client, sizes, {}, show_notice if is_dry_run() else None)
 
 

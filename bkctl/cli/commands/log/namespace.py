@@ -91,19 +91,32 @@ async def namespace_to_change(namespace: str | None) -> "AsyncIterator[LogNamesp
 
 
 @contextlib.asynccontextmanager
-async def namespace_to_create_in(namespace: str | None) -> "AsyncIterator[LogNamespace]":
+async def namespace_to_create_in(
+    namespace: str | None, *, writes: bool = False
+) -> "AsyncIterator[LogNamespace]":
     """Open the namespace like `namespace_to_change`, creating the default one on a cluster that has none.
 
-    A namespace that the user named is never created, because the name could be a typo.
+    A namespace that the user named is never created, because the name could be a typo. If the command
+    `writes` records, the bookies must be reachable.
     """
+    from bkctl.client.bookkeeper import BookKeeper
+    from bkctl.client.reachability import require_bookies
+
     async with contextlib.AsyncExitStack() as stack:
         try:
             logs = await stack.enter_async_context(namespace_to_change(namespace))
         except NotFoundError:
             if namespace is not None:
                 raise
-            await _bind_default(metadata_uri_to_change())
+            uri = metadata_uri_to_change()
+            if writes:
+                async with await BookKeeper.connect(uri) as client:
+                    await require_bookies(client)
+            await _bind_default(uri)
             logs = await stack.enter_async_context(namespace_to_change(None))
+        else:
+            if writes:
+                await require_bookies(logs.client)
         yield logs
 
 

@@ -238,6 +238,7 @@ def _sink(raw: bool, framing: Framing, hexadecimal: bool) -> _Sink:
 
 
 async def _read(request: _Request, sink: _Sink) -> None:
+    from bkctl.client.reachability import with_bookies
     from bkctl.runtime.tasks import supervised
     from bkctl.streams.reader_state import GivenUpGap
     from bkctl.streams.start import OLDEST, Last
@@ -246,7 +247,7 @@ async def _read(request: _Request, sink: _Sink) -> None:
         logs, is_new = await _open_namespace(request, stack)
         if is_new and isinstance(request.start, Last):  # all records were written after the command began
             request = replace(request, start=None)
-        reader = await logs.reader(
+        opening = logs.reader(
             request.stream,
             request.start or OLDEST,
             follows=request.follows,
@@ -254,6 +255,7 @@ async def _read(request: _Request, sink: _Sink) -> None:
             skip_gaps=True,
             on_gap=_report_gap,
         )
+        reader = await (with_bookies(logs.client, opening) if request.follows else opening)
         subscription = await _subscribe(logs, request, reader)
         check = partial(_check_when_idle, logs, request, reader)
         async with (

@@ -57,11 +57,12 @@ def recover(
 
 async def _open_segments(namespace: str | None, stream: str) -> tuple[list[int], str | None]:
     """Return the numbers of the open segments, and their writer."""
+    from bkctl.client.reachability import with_bookies
     from bkctl.streams.lock import owner_of
 
     async with namespace_to_read(namespace) as logs:
         numbers = [each.number for each in await logs.store.segments(stream) if not each.completed]
-        return numbers, await owner_of(logs.store, stream) if numbers else None
+        return numbers, await with_bookies(logs.client, owner_of(logs.store, stream)) if numbers else None
 
 
 async def _recover(namespace: str | None, stream: str, numbers: list[int], wait_s: float) -> int:

@@ -38,6 +38,7 @@ def verify(stream: StreamArgument, namespace: NamespaceOption = None) -> None:
 
 
 async def _verify(namespace: str | None, stream: str) -> bool:
+    from bkctl.client.reachability import require_bookies
     from bkctl.streams.check import StreamFinding, check_stream
 
     whole, checked = True, 0
@@ -45,6 +46,8 @@ async def _verify(namespace: str | None, stream: str) -> bool:
     rows = RowWriter("LogCheckList", _COLUMNS, global_options(), stream=sys.stdout, empty="")
     async with namespace_to_read(namespace) as logs:
         async for segment, records, findings in check_stream(logs.store, logs.client, stream, logs.password):
+            if findings and whole:
+                await require_bookies(logs.client)  # otherwise an unread segment would count as corrupt
             whole, checked = whole and not findings, checked + 1
             if not segment.completed:
                 unconfirmed = await warn_if_unconfirmed(logs, namespace, stream)

@@ -144,7 +144,7 @@ def write(
 
     async def append() -> Row:
 
-        async with namespace_to_create_in(namespace) as logs:
+        async with namespace_to_create_in(namespace, writes=True) as logs:
             return await _write(
                 logs,
                 stream,

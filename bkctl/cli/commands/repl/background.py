@@ -4,12 +4,13 @@ A slow cluster therefore never delays a key. A thread could not do this, because
 loop of the shell's process belong to the command that is running.
 """
 
+import json
 import subprocess
 import threading
 import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from bkctl.cli import dynamic_completion
 from bkctl.cli.commands.repl.session import Session
@@ -39,6 +40,7 @@ class _Check:
     process: "subprocess.Popen[bytes]"
     changes: int
     started_s: float
+    codes: set[str] = field(default_factory=set)  # of the problems that are not muted
 
 
 class Background:
@@ -65,7 +67,7 @@ class Background:
 
     def _look_up(self, kind: str) -> list[Value]:
         words = [dynamic_completion.FRESH_COMMAND, kind]
-        with suppress(OSError), self._start(words, subprocess.PIPE) as process:
+        with suppress(OSError), self._start(words) as process:
             try:
                 lines = process.communicate(timeout=_LOOKUP_S)[0].decode(errors="replace").splitlines()
             except subprocess.TimeoutExpired:
@@ -81,7 +83,12 @@ class Background:
         if (code := self._check.process.returncode) is None:
             return "checking …", ""
         age_s = time.monotonic() - self._check.started_s
-        return _STATES.get(code, _UNKNOWN), f" {format_span(age_s // 60 * 60_000)} ago" if age_s >= 60 else ""
+        state = (
+            "no bookie reachable"
+            if "NO_BOOKIE_REACHABLE" in self._check.codes
+            else _STATES.get(code, _UNKNOWN)
+        )
+        return state, f" {format_span(age_s // 60 * 60_000)} ago" if age_s >= 60 else ""
 
     def check_health(self) -> None:
         """Replace the last check if it may be out of date."""
@@ -104,20 +111,22 @@ class Background:
         self.close()
         mode = "--read-migrated" if self._session.options.read_migrated else "--read-only"
         with suppress(OSError):
-            process = self._start([mode, "health", "--timeout", "10s"], subprocess.DEVNULL)
+            process = self._start([mode, "health", "--timeout", "10s", "-o", "jsonl"])
             self._check = _Check(process, self._session.changes, time.monotonic())
-            threading.Thread(target=self._await_health, args=(process,), daemon=True).start()
+            threading.Thread(target=self._await_health, args=(self._check,), daemon=True).start()
 
-    def _await_health(self, process: "subprocess.Popen[bytes]") -> None:
-        process.wait()
+    def _await_health(self, check: _Check) -> None:
+        with check.process, suppress(ValueError):  # a killed check may leave half a line
+            rows = map(json.loads, check.process.stdout or ())
+            check.codes.update(row["code"] for row in rows if not row["muted"])
         self._on_health()
 
-    def _start(self, words: Sequence[str], stdout: int) -> "subprocess.Popen[bytes]":
+    def _start(self, words: Sequence[str]) -> "subprocess.Popen[bytes]":
         child = child_bkctl(words, self._session.cluster.selection)
         return subprocess.Popen(
             child.arguments,
             stdin=subprocess.DEVNULL,
-            stdout=stdout,
+            stdout=subprocess.PIPE,
             stderr=subprocess.DEVNULL,
             env=child.environment,
             start_new_session=True,  # it must neither get Ctrl-C nor prompt on the terminal

@@ -48,6 +48,7 @@ _STYLE = Style.from_dict(
         "healthy": "ansigreen",
         "unhealthy": "ansired",
         "unreachable": "ansired",
+        "no-bookie-reachable": "ansired",
         "degraded": "ansiyellow",
     }
 )
@@ -111,7 +112,7 @@ def _status(session: Session, context: Context | None, background: Background) -
         f"exit code {session.code}" if session.code else "",
     )
     return [
-        (f"class:{state.split()[0]}", f" {state}{age} "),
+        (f"class:{'-'.join(state.removesuffix('…').split())}", f" {state}{age} "),
         ("", "".join(f"  {fact} " for fact in (*facts, _name_of(context)) if fact)),
     ]
 

@@ -242,10 +242,12 @@ async def _read(
     uri: str, ledger_id: LedgerId, first: EntryId, last: int, print_range: _PrintRange, *, recover: bool
 ) -> None:
     """Read up to the last confirmed entry, even if `last` is higher."""
+    from bkctl.client.reachability import require_bookies
     from bkctl.operations.ledgers.reading import open_reader
 
     async with client_to_change(uri) as client:
         if recover:
+            await require_bookies(client)
             await client.recover_ledger(ledger_id)
         reader = await open_reader(client, ledger_id, None)
         end = reader.last_add_confirmed

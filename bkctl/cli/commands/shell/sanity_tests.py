@@ -83,18 +83,20 @@ def bookiesanity(
 
 async def _sane(uri: str, bookie_id: BookieId, entries: int, timeout_ms: int) -> LedgerId:
     from bkctl.client.factory import temporary_pool
+    from bkctl.operations.bookies.probe import require_response
     from bkctl.operations.bookies.scratch_ledger import scratch_ledger
 
     async with (
         metadata_store(uri, recorded=False) as store,
         temporary_pool(store.registration.locate, timeout_ms) as pool,
-        scratch_ledger(store, pool, bookie_id, timeout_ms=timeout_ms) as ledger,
     ):
-        ids = [await ledger.add(b"entry-%d" % i) for i in range(entries)]
-        for i, entry_id in enumerate(ids):
-            if await ledger.read(entry_id) != b"entry-%d" % i:
-                raise CorruptDataError(f"bookie {bookie_id} returned another entry {i} than it got")
-        return ledger.ledger_id
+        await require_response(pool.channel(bookie_id))
+        async with scratch_ledger(store, pool, bookie_id, timeout_ms=timeout_ms) as ledger:
+            ids = [await ledger.add(b"entry-%d" % i) for i in range(entries)]
+            for i, entry_id in enumerate(ids):
+                if await ledger.read(entry_id) != b"entry-%d" % i:
+                    raise CorruptDataError(f"bookie {bookie_id} returned another entry {i} than it got")
+            return ledger.ledger_id
 
 
 COMMANDS = {command.__name__: command for command in (simpletest, bookiesanity)}
