@@ -37,9 +37,10 @@ class Events:
         await self._writer.write(event)
 
     async def _claim(self) -> LogWriter:
-        for name in STREAMS:
-            with suppress(ConflictError):  # another worker has it
-                return await self._logs.writer(name, wait_ms=0, options=OPTIONS)
+        for wait_ms in (0, 1000):  # the second pass waits, because a recovery holds each stream briefly
+            for name in STREAMS:
+                with suppress(ConflictError):  # another worker has it
+                    return await self._logs.writer(name, wait_ms=wait_ms, options=OPTIONS)
         raise ConflictError("every stream has a writer; add more streams")
 
     async def keep_recovering(self) -> None:
