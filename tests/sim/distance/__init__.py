@@ -1,0 +1,1 @@
+"""Counts the sequential round trips of every command, on whole bookies in virtual time."""
