@@ -60,7 +60,7 @@ from bkctl.metadata.retry import STORE_UNAVAILABLE
 from bkctl.metadata.store import MetadataStore
 from bkctl.quorum.schedule import RoundRobinSchedule
 from bkctl.runtime.ending import Ending, at_exit, twin, when_dropped
-from bkctl.runtime.tasks import cancel, run_all
+from bkctl.runtime.tasks import cancel, run_all, together
 from bkctl.runtime.timestamps import now_ms
 from bkctl.types import (
     BookieId,
@@ -153,6 +153,7 @@ class BookKeeper:
         self._ending = Ending("the client", None)
         self._withdrawals: list[Callable[[], object]] = []
         self._has_shared_metadata = False
+        self._has_chosen = False  # an ensemble for a ledger with a generated id
 
     @property
     def metadata(self) -> MetadataStore:
@@ -333,14 +334,22 @@ class BookKeeper:
         self._require_writable()
         wanted_id = None if ledger_id is None else LedgerId(ledger_id)
         versioning: AbstractContextManager[None] = nullcontext()
-        if wanted_id is None:
+        if wanted_id is None and not self._has_chosen:  # later creations find the other two results cached
+            ensemble, _, _ = await together(
+                self._choose_ensemble(schedule, custom_metadata or {}),
+                self._retry_store(self.chooser.prefetch_locations),
+                self._retry_store(self._metadata.ledgers.prepare_ids),
+            )
+            self._has_chosen = True
+        elif wanted_id is None:
             ensemble = await self._choose_ensemble(schedule, custom_metadata or {})
         else:
             plan = await self.reused_ids.prepare(wanted_id, schedule, custom_metadata or {})
             ensemble = plan.ensemble
             if plan.may_be_reused:  # a client of the earlier ledger must not win a compare-and-set
                 versioning = self._metadata.ledgers.recreating(wanted_id)
-        await self._retry_store(partial(self._metadata.addresses.prefetch, ensemble))
+        addresses = self._metadata.addresses
+        prefetch = partial(self._retry_store, partial(addresses.prefetch, ensemble))
         metadata = LedgerMetadata(
             ensemble_size=schedule.ensemble_size,
             write_quorum_size=schedule.write_quorum_size,
@@ -354,7 +363,11 @@ class BookKeeper:
         token = secrets.randbelow(_CREATOR_TOKENS) + 1
         with versioning:
             created, stored = await self._metadata.ledgers.create(
-                metadata, wanted_id, creator_token=token, timeout_ms=self.settings.store_patience_ms
+                metadata,
+                wanted_id,
+                creator_token=token,
+                timeout_ms=self.settings.store_patience_ms,
+                before=prefetch if addresses.unknown(ensemble) else None,
             )
         if stored.value.state is not MetadataState.OPEN:  # a retry found the ledger after a recovery
             raise LedgerFencedError(f"ledger {created} was fenced while it was being created")
@@ -515,8 +528,11 @@ class BookKeeper:
         if stored is not None and password is not None and password != stored:
             raise UnauthorizedAccessError(f"ledger {ledger_id}: wrong password")
         members = dict.fromkeys(b for segment in metadata.value.segments for b in segment.ensemble)
-        await self._retry_store(partial(self._metadata.addresses.prefetch, members))
-        await self._retry_store(partial(self.chooser.resolve_locations, members))
+        locating = self._retry_store(partial(self.chooser.resolve_locations, members))
+        if self._metadata.addresses.unknown(members):
+            await together(self._retry_store(partial(self._metadata.addresses.prefetch, members)), locating)
+        else:
+            await locating
         return metadata, Digester.of(metadata.value, password)
 
     # -- administration --------------------------------------------------------------------------

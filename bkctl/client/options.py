@@ -70,6 +70,7 @@ class ClientOptions(TypedDict, total=False):
     tls_cipher_suites: tuple[str, ...]
     tls_refresh_s: int
     zk_private: bool
+    zk_requests_per_s: float
     zk_user: str
     zk_password: str
     zk_jaas: bool

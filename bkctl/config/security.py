@@ -88,6 +88,10 @@ class AccessSettings(TlsSettings):
     """Create ZooKeeper nodes that only the same identity can read and change. Set it on all bookies and
     clients of a cluster, or on none.
     """
+    zk_requests_per_s: float = setting("zkRequestRateLimit", 0.0)
+    """The maximum number of requests per second in a ZooKeeper session. One request can read up to 128 nodes.
+    Pings and a bookie's registration are exempt. 0: no limit.
+    """
     zk_user: str = setting("bkctl.zookeeperUser", "")
     """The user name for ZooKeeper. Empty: anonymous, or the identity in the client certificate."""
     zk_password: str = setting("bkctl.zookeeperPassword", "", secret_source=True)

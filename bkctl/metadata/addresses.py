@@ -49,12 +49,16 @@ class BookieAddresses:
         self._is_closed = False
         tree.on_session(self._session_changed)
 
+    def unknown(self, bookie_ids: Iterable[BookieId]) -> list[BookieId]:
+        """Return the bookies that `prefetch` would look up."""
+        return [b for b in bookie_ids if b not in self._spelled and self._cached_target(b) is None]
+
     async def prefetch(self, bookie_ids: Iterable[BookieId]) -> None:
         """Cache the addresses of bookies, in case the store becomes unavailable.
 
         Raises MetadataStoreError.
         """
-        unknown = [b for b in bookie_ids if b not in self._spelled and self._cached_target(b) is None]
+        unknown = self.unknown(bookie_ids)
         for result in await asyncio.gather(*map(self._look_up, unknown), return_exceptions=True):
             # Ignore bookies that are not registered, or whose registration is corrupt.
             if isinstance(result, BaseException) and not isinstance(

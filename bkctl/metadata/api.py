@@ -22,8 +22,9 @@ five times as long.
 
 import abc
 import enum
-from collections.abc import Awaitable, Callable, Sequence
-from contextlib import suppress
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from contextvars import ContextVar
 from functools import partial
 from typing import TYPE_CHECKING, NamedTuple, TypeVar, cast
 
@@ -296,8 +297,8 @@ class MetadataTree(abc.ABC):
     async def in_order(self, *reads: Callable[[], Awaitable[T]]) -> list[T]:
         """Return the results of reads, of which the store executes each after the one before.
 
-        A driver whose store keeps the order of requests needs only one round trip. So only the first request
-        of a read is certain to precede the next read, and a read must be safe to repeat.
+        A driver whose store keeps the order of requests needs only one round trip. So each read but the last
+        must be a single request for one path, and all must be safe to repeat.
         """
         return [await read() for read in reads]
 
@@ -339,6 +340,19 @@ class MetadataTree(abc.ABC):
         """Delete a node at any version, unless it is missing. Raises NotEmptyError."""
         with suppress(NoNodeError):
             await self.delete(path, ANY_VERSION)
+
+
+is_urgent: ContextVar[bool] = ContextVar("urgent metadata requests", default=False)
+
+
+@contextmanager
+def urgently() -> Iterator[None]:
+    """Exempt the requests of this block from the rate limit, because a registration depends on them."""
+    token = is_urgent.set(True)
+    try:
+        yield
+    finally:
+        is_urgent.reset(token)
 
 
 def check_version(path: str, found: int, expected: int) -> None:

@@ -6,13 +6,13 @@ in between. A walk from parent to child misses such nodes, so subtrees are liste
 
 import asyncio
 import logging
-from collections.abc import Iterable, Sequence
+from collections.abc import AsyncGenerator, Iterable, Sequence
 from contextlib import suppress
 
 from bkctl.errors import NodeExistsError
 from bkctl.formats.ledger_path import LONG_SHAPE, SHORT_SHAPE
 from bkctl.metadata.api import MetadataTree, Op
-from bkctl.metadata.scan import scan_nodes
+from bkctl.metadata.scan import Listing, scan_nodes
 from bkctl.runtime.tasks import together
 
 DEPTH_IN_USE = 7
@@ -59,6 +59,11 @@ class Outline:
 
     def children(self, path: str) -> list[str]:
         return list(self._children.get(path, ()))
+
+    async def listings(self, parents: Iterable[str]) -> AsyncGenerator[Listing]:
+        """Yield what `scan_children` would, without the stats."""
+        for path in parents:
+            yield Listing(path, self.children(path), None)
 
 
 async def read_outline(tree: MetadataTree, root: str) -> Outline:

@@ -10,6 +10,7 @@ from bkctl.formats.bookie_id import spelled_address
 from bkctl.formats.service_info import HOST_PROPERTY, BookieServiceInfo
 from bkctl.metadata.api import Watcher, WatchEvent
 from bkctl.placement.hosts import Hosts
+from bkctl.runtime.tasks import together
 from bkctl.types import BookieId
 
 _LAST_HOST_S = 600  # long enough for a restart; later, another machine may have the address
@@ -60,12 +61,13 @@ class HostDirectory:
 
     async def read_all(self) -> Hosts:
         """Return the hosts of all bookies that have a cookie or are writable. Raises MetadataStoreError."""
-        return await self.read([*await self._registration.all(), *await self._registration.writable()])
+        known, writable = await together(self._registration.all(), self._registration.writable())
+        return await self.read([*known, *writable])
 
-    async def address_of(self, bookie_id: BookieId) -> str:
-        """Return the name or IP address that a bookie has registered, or "". Raises MetadataStoreError."""
-        await self._refresh([bookie_id])
-        return self._addresses.get(bookie_id, "")
+    async def addresses_of(self, bookie_ids: Collection[BookieId]) -> dict[BookieId, str]:
+        """Return the name or IP address that each bookie has registered, or "". Raises MetadataStoreError."""
+        await self._refresh(bookie_ids)
+        return {bookie_id: self._addresses.get(bookie_id, "") for bookie_id in bookie_ids}
 
     async def registered(self, bookie_ids: Collection[BookieId]) -> list[BookieId]:
         """Return those of the bookies that are registered. Raises MetadataStoreError."""

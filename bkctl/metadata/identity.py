@@ -27,6 +27,7 @@ from bkctl.errors import CorruptDataError, MetadataAccessError, MetadataLostErro
 from bkctl.formats.service_uri import ServiceUri, is_same_address
 from bkctl.metadata.api import CreateOp, DeleteOp, MetadataTree, Node, Op, SessionState, Stat, Watcher
 from bkctl.metadata.cluster import read_instance_id
+from bkctl.metadata.migration_guard import reading_ahead
 from bkctl.metadata.wrapped_tree import WrappedTree
 
 log = logging.getLogger(__name__)
@@ -169,8 +170,9 @@ class IdentityGuard(WrappedTree):
         self._state_changes += 1
 
     async def open(self) -> None:
-        await self._tree.open()
-        await self._verify()
+        with reading_ahead(self._tree, self._path):
+            await self._tree.open()
+            await self._verify()
 
     async def _verify(self) -> None:
         while self._verified_at != self._state_changes:

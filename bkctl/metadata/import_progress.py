@@ -15,14 +15,13 @@ from functools import partial
 from typing import NamedTuple, TypeVar
 
 from bkctl.errors import NoNodeError
-from bkctl.metadata.api import ANY_VERSION, MetadataTree
+from bkctl.metadata.api import ANY_VERSION, ITEMS_AT_ONCE, MetadataTree
 from bkctl.metadata.retry import RetryPolicy
 from bkctl.runtime.tasks import for_each
 from bkctl.types import LedgerId
 
 _FINISHED = b"finished"
 _LOCK_POLL_S = 0.2
-_DELETIONS_AT_ONCE = 128
 _ID_DIGITS_MAX = 19
 
 T = TypeVar("T")
@@ -91,7 +90,7 @@ class ImportProgress:
 
     async def _delete_records(self) -> None:
         paths = await self._retry(partial(self._tree.descendants, self._path, 1))
-        await for_each(self._delete, paths, _DELETIONS_AT_ONCE)
+        await for_each(self._delete, paths, ITEMS_AT_ONCE)
         await self._delete(self._path)
 
     async def _delete(self, path: str) -> None:

@@ -51,12 +51,18 @@ class LedgerIdGenerator:
         self._skip_at_s: float | None = None  # set while the store's counter is not above `_highest_id`
         self._unswept: set[str] = set()  # the parents below which this session may have left a node
         self._sweeping: asyncio.Task[None] | None = None
+        self._deletions: dict[asyncio.Task[None], None] = {}  # of the nodes of recent ids, oldest first
         self._is_closed = False
 
     async def close(self) -> None:
         """Stop deleting leftover nodes, because the end of the session removes them."""
         self._is_closed = True
-        await cancel([self._sweeping])
+        await cancel([self._sweeping, *self._deletions])
+
+    @property
+    def latest_deletion(self) -> "asyncio.Task[None] | None":
+        """The task that still deletes the node of the latest id. `next` does not wait for it."""
+        return next(reversed(self._deletions), None)
 
     async def next(self) -> LedgerId:
         """Return an id that has not been generated before. A ledger with that id may nevertheless exist.
@@ -97,12 +103,16 @@ class LedgerIdGenerator:
             await self._counter.skip_lost_ids(self._highest_id + 1 + _ROLLBACK_MARGIN)
         self._skip_at_s = self._uses_long_ids = self._hob = None
 
-    async def _generate(self) -> LedgerId:
+    async def prepare(self) -> None:
+        """Find out which kind of ids the cluster uses, unless this session knows that."""
         if self._session_id != self._tree.session_id:  # a migration may have replaced the store
             self._session_id, self._uses_long_ids, self._hob = self._tree.session_id, None, None
         if self._uses_long_ids is None:
             found = self._has_long_ids and await self._tree.exists(self._long_parent) is not None
             self._uses_long_ids = found
+
+    async def _generate(self) -> LedgerId:
+        await self.prepare()
         if not self._uses_long_ids:
             ledger_id = short_ledger_id(await self._next_sequence_name(self._short_parent, parents=True))
             if ledger_id is not None:
@@ -156,12 +166,18 @@ class LedgerIdGenerator:
             path = await self._tree.create(
                 f"{parent}/{ID_PREFIX}", ephemeral=True, sequential=True, parents=parents
             )
-            if not await self._delete_quietly(path, ANY_VERSION):
-                self._sweep_later(parent)
         except (asyncio.CancelledError, *STORE_UNAVAILABLE):
             self._sweep_later(parent)
             raise
+        if not self._is_closed:
+            deletion = asyncio.create_task(self._delete_used(path), name="delete the node of a ledger id")
+            self._deletions[deletion] = None
+            deletion.add_done_callback(self._deletions.pop)
         return path.rpartition("/")[2]
+
+    async def _delete_used(self, path: str) -> None:
+        if not await self._delete_quietly(path, ANY_VERSION):
+            self._sweep_later(path.rpartition("/")[0])
 
     def _sweep_later(self, parent: str) -> None:
         """Delete this session's nodes in the background, because the session may last for months."""

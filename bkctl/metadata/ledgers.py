@@ -9,6 +9,7 @@ from collections.abc import (
     AsyncGenerator,
     AsyncIterable,
     AsyncIterator,
+    Awaitable,
     Callable,
     Iterable,
     Iterator,
@@ -97,6 +98,10 @@ class LedgerManager:
         finally:
             self._recreated.discard(ledger_id)
 
+    async def prepare_ids(self) -> None:
+        """Make the read that precedes a session's first generated id, so that it can overlap with others."""
+        await self._ids.prepare()
+
     async def create(
         self,
         metadata: LedgerMetadata,
@@ -104,6 +109,7 @@ class LedgerManager:
         *,
         creator_token: int,
         timeout_ms: float | None = 0,
+        before: Callable[[], Awaitable[object]] | None = None,
     ) -> tuple[LedgerId, Versioned[LedgerMetadata]]:
         """Create a ledger with a generated id, or with `ledger_id`.
 
@@ -111,6 +117,7 @@ class LedgerManager:
             creator_token: a random number with 0 < token < 2**63 - 1. If the response is lost, it shows
                 whether this caller created the ledger.
             timeout_ms: how long to retry while the store is unavailable; None retries indefinitely.
+            before: work that must succeed before the ledger exists. It runs while the id is generated.
 
         Raises:
             LedgerExistsError: a ledger with the given `ledger_id` exists.
@@ -121,11 +128,18 @@ class LedgerManager:
         retry = RetryPolicy(self._tree, timeout_ms, retries=_RETRIES)
         if ledger_id is not None:
             check_creatable(self._manager, ledger_id)
+            if before is not None:
+                await before()
             return ledger_id, await self._create_at(ledger_id, metadata, retry)
         while True:
-            new_id = await retry.call(self._ids.next)  # a lost response only skips an id
+            generating = retry.call(self._ids.next)  # a lost response only skips an id
+            new_id = await generating if before is None else (await together(before(), generating))[1]
+            before, deletion = None, self._ids.latest_deletion
             try:
-                return new_id, await self._create_at(new_id, metadata, retry)
+                created = await self._create_at(new_id, metadata, retry)
+                if deletion is not None:
+                    await asyncio.wait([deletion])
+                return new_id, created
             except LedgerExistsError:  # the id was assigned explicitly, or the counter was reset
                 continue
             except asyncio.CancelledError:

@@ -10,7 +10,7 @@ from collections.abc import Callable
 
 from bkctl.errors import MetadataAccessError, NoNodeError
 from bkctl.formats.pulsar_migration import Migration, Phase, decode_flag
-from bkctl.metadata.api import MetadataTree, SessionState, Stat, WatchEvent
+from bkctl.metadata.api import MetadataTree, SessionState, Stat, WatchEvent, urgently
 
 
 class MigrationFlag:
@@ -79,8 +79,12 @@ class MigrationFlag:
 
     async def _read_flags(self) -> None:
         invalidations, paths = self._invalidations, list(self._paths)
-        await self._tree.sync("/")
-        flags = [await self._read_flag(path) for path in paths]
+
+        async def read() -> list[Migration]:
+            return [await self._read_flag(path) for path in paths]
+
+        with urgently():  # every request waits for the flag
+            flags = await self._tree.after_sync("/", read)
         found = max(flags, key=lambda flag: list(Phase).index(flag.phase))
         before, self.state, self._read_after = self.state, found, invalidations
         if found != before:

@@ -27,6 +27,7 @@ from functools import partial
 from typing import TYPE_CHECKING, TypeVar
 
 from bkctl.errors import (
+    MetadataAccessError,
     MetadataLostError,
     MetadataMigratingError,
     MetadataMigrationError,
@@ -36,7 +37,9 @@ from bkctl.formats.pulsar_migration import Migration, Phase, flag_path
 from bkctl.metadata.api import EventKind, MetadataTree, Node, Op, SessionState, Stat, Watcher, WatchEvent
 from bkctl.metadata.drivers.session import call_back
 from bkctl.metadata.migration_flag import MigrationFlag
+from bkctl.metadata.scan import read_nodes
 from bkctl.metadata.wrapped_tree import RelayedWatches, WrappedTree
+from bkctl.runtime.tasks import together
 
 if TYPE_CHECKING:
     from bkctl.formats.service_uri import ServiceUri
@@ -104,6 +107,7 @@ class MigrationGuard(WrappedTree):
         self._writes = 0  # in flight on the old store
         self._switch_failure = ""
         self._is_open = self._is_closed = False
+        self._read_ahead: dict[str, Node | None] = {}
         self.protect(root)
         tree.on_session(partial(self._session_changed, tree))
         if self.target is not None:
@@ -114,6 +118,16 @@ class MigrationGuard(WrappedTree):
         if (path := flag_path(root)) is not None and not self.source.is_flat:
             self._flag.add(path)
             self._registration_parents += (f"{root}/available/",)
+
+    @contextlib.contextmanager
+    def reading_ahead(self, *paths: str) -> Iterator[None]:
+        """Let `open` read these nodes together with the flag, for one `get` each in this block."""
+        self._read_ahead |= dict.fromkeys(paths)
+        try:
+            yield
+        finally:
+            for path in paths:
+                self._read_ahead.pop(path, None)
 
     # -- the state -------------------------------------------------------------------------------
 
@@ -153,6 +167,7 @@ class MigrationGuard(WrappedTree):
         """Set `next_change`, and replace it."""
         changed, self.next_change = self.next_change, asyncio.Event()
         changed.set()
+        self._read_ahead = dict.fromkeys(self._read_ahead)
 
     def refusal(self, migration: Migration) -> MetadataStoreError:
         """Return the error for a request that `migration` does not allow."""
@@ -209,9 +224,7 @@ class MigrationGuard(WrappedTree):
         if self._tree is not self.source:
             return
         await self.source.open()
-        if self.source.is_flat:
-            await self._require_finished()
-        migration = await self.migration()
+        migration, _ = await together(self._first_state(), self._read_nodes_ahead())
         if self._is_switching:
             await self._switch()
         elif self._use is StoreUse.CHANGE and not migration.writable:
@@ -221,6 +234,18 @@ class MigrationGuard(WrappedTree):
             log.warning("%s", migration.describe())
         self._is_open = True
         self._flag.start()
+
+    async def _first_state(self) -> Migration:
+        if self.source.is_flat:
+            await self._require_finished()
+        return await self.migration()
+
+    async def _read_nodes_ahead(self) -> None:
+        if found := self._read_ahead:  # any change replaces the dictionary, and thus discards the results
+            paths = list(found)
+            with contextlib.suppress(MetadataAccessError):  # the caller's own read reports it
+                nodes = await self.source.after_sync("/", partial(read_nodes, self.source, paths))
+                found.update(zip(paths, nodes, strict=True))
 
     async def _require_finished(self) -> None:
         from bkctl.metadata.migration_target import UNFINISHED_PATH
@@ -297,6 +322,8 @@ class MigrationGuard(WrappedTree):
         self._tree.unwatch(watcher)
 
     async def get(self, path: str, watcher: Watcher | None = None) -> Node:
+        if watcher is None and (node := self._read_ahead.pop(path, None)) is not None:
+            return node
         return await self._read(self._tree.get, path, watcher)
 
     async def get_many(self, paths: Sequence[str]) -> list[Node | None]:
@@ -374,6 +401,12 @@ class MigrationGuard(WrappedTree):
     async def multi(self, ops: Sequence[Op]) -> None:
         if ops:
             await self._write([op.path for op in ops], partial(self._tree.multi, ops))
+
+
+def reading_ahead(tree: MetadataTree, *paths: str) -> contextlib.AbstractContextManager[None]:
+    """Apply `MigrationGuard.reading_ahead` if the tree has a guard."""
+    guard = guard_of(tree)
+    return contextlib.nullcontext() if guard is None else guard.reading_ahead(*paths)
 
 
 def guard_of(tree: MetadataTree) -> MigrationGuard | None:

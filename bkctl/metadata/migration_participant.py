@@ -9,15 +9,14 @@ Source: Pulsar's DualMetadataStore.
 
 import logging
 
-from bkctl.errors import MetadataAccessError, MetadataStoreError, NoNodeError
+from bkctl.errors import MetadataAccessError, MetadataStoreError
 from bkctl.formats.pulsar_migration import Holder, Migration, encode_holder
 from bkctl.metadata.api import MetadataTree, Node, SessionState, WatchEvent
 from bkctl.metadata.migration_guard import MigrationGuard
 from bkctl.metadata.migration_target import MigrationTarget
-from bkctl.runtime.batches import batched
+from bkctl.metadata.scan import scan_nodes
 from bkctl.runtime.tasks import wait_for
 
-_READS_AT_ONCE = 500
 _RETRY_S = 1.0
 
 log = logging.getLogger(__name__)
@@ -25,16 +24,8 @@ log = logging.getLogger(__name__)
 
 async def participant_nodes(tree: MetadataTree, parent: str) -> dict[str, Node]:
     """Return the participant nodes of all processes by path. Raises MetadataStoreError."""
-    try:
-        names, _ = await tree.children(parent)
-    except NoNodeError:
-        return {}
-    paths = [f"{parent}/{name}" for name in names]
-    found: dict[str, Node] = {}
-    for batch in batched(paths, _READS_AT_ONCE):
-        nodes = await tree.get_many(batch)
-        found |= {path: node for path, node in zip(batch, nodes, strict=True) if node is not None}
-    return found
+    groups = scan_nodes(tree, [f"{parent}/{name}" for name in await tree.child_names(parent)])
+    return {path: node async for group in groups for path, node in group if node is not None}
 
 
 class Participant:

@@ -5,13 +5,14 @@ Source: Pulsar BookieRackAffinityMapping.
 
 import asyncio
 import logging
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
+from functools import partial
 
 from bkctl.errors import BadVersionError, CorruptDataError, NodeExistsError, NoNodeError
 from bkctl.formats import rack_map
 from bkctl.formats.rack_map import Groups
 from bkctl.formats.service_uri import DEFAULT_ROOT
-from bkctl.metadata.api import MetadataTree, Watcher, WatchEvent
+from bkctl.metadata.api import MetadataTree, Node, Watcher, WatchEvent
 
 _PULSAR_TOPICS = "/managed-ledgers"
 
@@ -29,12 +30,11 @@ async def read_groups(tree: MetadataTree, root: str, watcher: Watcher | None = N
     Raises MetadataStoreError, CorruptDataError.
     """
     for path in rack_map.paths(root):
-        while True:
-            try:
-                return rack_map.decode_groups((await tree.get(path, watcher)).data)
-            except NoNodeError:
-                if watcher is None or await tree.exists(path, watcher) is None:
-                    break
+        steps: list[Callable[[], Awaitable[object]]] = [partial(tree.get_if_exists, path)]
+        if watcher is not None:  # only `exists` can watch a missing node
+            steps.insert(0, partial(tree.exists, path, watcher))
+        if isinstance(node := (await tree.in_order(*steps))[-1], Node):
+            return rack_map.decode_groups(node.data)
     return {}
 
 

@@ -24,7 +24,7 @@ from bkctl.errors import (
 from bkctl.formats import service_info
 from bkctl.formats.bookie_identity import BookieIdentity, BookieTarget
 from bkctl.formats.service_info import IDENTITY_PROPERTY, BookieServiceInfo
-from bkctl.metadata.api import ANY_VERSION, MetadataTree, Node, SessionState, Watcher, WatchEvent
+from bkctl.metadata.api import ANY_VERSION, MetadataTree, Node, SessionState, Watcher, WatchEvent, urgently
 from bkctl.metadata.bookie_nodes import READONLY, list_bookies, no_cluster
 from bkctl.metadata.cluster import read_instance_id
 from bkctl.metadata.hosts import HostDirectory
@@ -302,10 +302,11 @@ class RegistrationManager:
             if registration is not None:
                 for readonly in (False, True):
                     path = self._path(registration.bookie_id, readonly=readonly)
-                    stat = await self._tree.exists(path)
-                    # Otherwise another session owns it.
-                    if stat is not None and stat.owner == self._tree.session_id:
-                        await self._tree.delete_if_exists(path)
+                    with urgently():
+                        stat = await self._tree.exists(path)
+                        # Otherwise another session owns it.
+                        if stat is not None and stat.owner == self._tree.session_id:
+                            await self._tree.delete_if_exists(path)
 
     async def close(self) -> None:
         """Stop maintaining the registration. Its node is deleted when the session ends."""
@@ -409,6 +410,10 @@ class RegistrationManager:
             MetadataStoreError: the store is unavailable.
             BookieStartError: another process has registered the bookie.
         """
+        with urgently():
+            return await self._join_and_leave(registration, deadline_s)
+
+    async def _join_and_leave(self, registration: _Registration, deadline_s: float) -> bool:
         path = self._path(registration.bookie_id, readonly=registration.readonly)
         other = self._path(registration.bookie_id, readonly=not registration.readonly)
         created = await self._ensure_node(registration, path, deadline_s)

@@ -8,10 +8,9 @@ from bkctl.formats import shard_witnesses as fmt
 from bkctl.formats.oxia import key_hash
 from bkctl.formats.shard_witnesses import Witness, WitnessLayout
 from bkctl.metadata.api import ANY_VERSION, MetadataTree, Node
-from bkctl.runtime.batches import batched
+from bkctl.metadata.scan import read_nodes
 from bkctl.runtime.tasks import for_each
 
-_READS_AT_ONCE = 500
 _WRITES_AT_ONCE = 32
 
 
@@ -85,9 +84,7 @@ class ShardWitnesses:
         return [path.rpartition("/")[2] for path in await self._tree.descendants(self._parent, 1)]
 
     async def _get(self, names: Sequence[int]) -> dict[int, Node | None]:
-        nodes: list[Node | None] = []
-        for batch in batched(names, _READS_AT_ONCE):
-            nodes += await self._tree.get_many([*map(self._path, batch)])
+        nodes = await read_nodes(self._tree, map(self._path, names))
         return dict(zip(names, nodes, strict=True))
 
     async def _put(self, name: int, data: bytes) -> None:

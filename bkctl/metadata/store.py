@@ -23,7 +23,7 @@ from bkctl.metadata.cluster import init_cluster, read_layout, require_no_remains
 from bkctl.metadata.identity import identify
 from bkctl.metadata.ledgers import LedgerManager
 from bkctl.metadata.migration import PulsarMigration
-from bkctl.metadata.migration_guard import MigrationGuard, guard_of
+from bkctl.metadata.migration_guard import MigrationGuard, guard_of, reading_ahead
 from bkctl.metadata.shard_check import ShardCheck
 from bkctl.security.credentials import process_access
 
@@ -133,8 +133,9 @@ class MetadataStore:
         elif (guard := guard_of(tree)) is not None:
             guard.protect(parsed.root)  # a stream namespace learns the root only from its binding
         try:
-            await tree.open()
-            return cls(parsed, tree, await _resolve_layout(tree, parsed, create=create))
+            with reading_ahead(tree, f"{parsed.root}/LAYOUT"):
+                await tree.open()
+                return cls(parsed, tree, await _resolve_layout(tree, parsed, create=create))
         except BaseException:
             await tree.close()
             raise

@@ -90,10 +90,13 @@ class Timer:
 
 
 class Timeout:
-    """An `asyncio.Timeout` whose deadline is postponed by each stall."""
+    """An `asyncio.Timeout` whose deadline is postponed by each stall.
 
-    def __init__(self, delay_s: float | None) -> None:
-        self._delay_s = delay_s
+    `progress` returns the event loop's time of the latest progress, from which the delay then counts.
+    """
+
+    def __init__(self, delay_s: float | None, progress: Callable[[], float] | None = None) -> None:
+        self._delay_s, self._progress = delay_s, progress
         self._timeout = asyncio.timeout(None)
         self._timer: Timer | None = None
 
@@ -114,6 +117,11 @@ class Timeout:
         self._timer = None if delay_s is None else Timer(delay_s, self._expire)
 
     def _expire(self) -> None:
+        if self._progress is not None and self._delay_s is not None:
+            left_s = self._progress() + self._delay_s - asyncio.get_running_loop().time()
+            if left_s > _RESOLUTION_S:
+                self._set_timer(left_s)
+                return
         self._timeout.reschedule(0)
 
     async def __aenter__(self) -> Self:

@@ -41,6 +41,7 @@ class ZooKeeperAccess:
         private: create nodes that only this identity may read and change.
         tickets: if set, authenticate with Kerberos instead of a password.
         context: returns the TLS context for the next connection; None for plaintext.
+        requests_per_s: the limit of the session's requests; 0 or less for none.
         source: the settings from which `renewed` reads the credentials again.
     """
 
@@ -51,6 +52,7 @@ class ZooKeeperAccess:
     tickets: "ZooKeeperKerberos | None" = None
     context: Callable[[], ssl.SSLContext] | None = field(default=None, repr=False, compare=False)
     source: "AccessSettings | None" = field(default=None, repr=False, compare=False)
+    requests_per_s: float = 0
 
     def renewed(self) -> "ZooKeeperAccess":
         """Return a copy with the credentials read again, or this object if they have become unusable."""
@@ -97,7 +99,13 @@ def zookeeper_access(settings: "AccessSettings | None") -> ZooKeeperAccess:
             "zookeeper.client.secure and zookeeper.ssl.keyStore.location"
         )
     context = _contexts(settings) if settings.zk_tls else None
-    return replace(access, private=settings.zk_private, context=context, source=settings)
+    return replace(
+        access,
+        private=settings.zk_private,
+        context=context,
+        source=settings,
+        requests_per_s=settings.zk_requests_per_s,
+    )
 
 
 def _identity(settings: "AccessSettings") -> ZooKeeperAccess:

@@ -342,6 +342,10 @@ class BookieWatcher:
         """Resolve the locations of these bookies for `local_indexes`. Raises MetadataStoreError."""
         await self._locations.learn(bookie_ids)
 
+    async def prefetch_locations(self) -> None:
+        """Read the rack mapping before the bookies are known. Raises MetadataStoreError."""
+        await self._locations.prefetch()
+
     def local_indexes(self, ensemble: Sequence[BookieId]) -> list[BookieIndex]:
         """Return the ensemble positions of the bookies that are known to share the client's location."""
         if not self._locations.own:

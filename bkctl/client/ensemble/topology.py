@@ -68,11 +68,12 @@ class Topology:
         bookie_ids = list(bookie_ids)
         racks: Mapping[str, str | None]
         if self._script is not None:
-            hosts = {bookie_id: await self._host(bookie_id) for bookie_id in bookie_ids}
+            hosts = await self._hosts(bookie_ids)
             racks = await self._run_script(self._script, hosts)
         else:
             racks = self._file.racks() if self._file is not None else await self._mapping.racks()
-            hosts = {b: b if b in racks else await self._host(b) for b in bookie_ids} if racks else {}
+            hosts = await self._hosts([b for b in bookie_ids if b not in racks]) if racks else {}
+            hosts |= {b: b for b in bookie_ids if b in racks}
             if racks is not self._own_from:
                 self._own_from = racks
                 self._learn_own(racks, (socket.gethostname(), *_own_addresses()) if racks else ())
@@ -81,6 +82,11 @@ class Topology:
                 self.known[bookie_id] = rack
             else:
                 self.known.pop(bookie_id, None)
+
+    async def prefetch(self) -> None:
+        """Read what `learn` needs from the store for any bookie. Raises MetadataStoreError."""
+        if self._script is None and self._file is None:
+            await self._mapping.racks()
 
     def fault(self, bookie_ids: Iterable[BookieId]) -> str:
         """Return why the source of racks could not locate some of these bookies in `learn`, or ""."""
@@ -123,11 +129,12 @@ class Topology:
         else:
             self.own = next((rack for name in names if (rack := racks.get(name))), "")
 
-    async def _host(self, bookie_id: BookieId) -> str:
-        """Return the host of a bookie, or "" if it is not registered and its id contains no host."""
-        if (spelled := spelled_address(bookie_id)) is not None:
-            return spelled.host
-        return await self._registration.hosts.address_of(bookie_id)
+    async def _hosts(self, bookie_ids: Iterable[BookieId]) -> dict[BookieId, str]:
+        """Return the host of each bookie, or "" if it is not registered and its id contains no host."""
+        hosts = {b: spelled.host if (spelled := spelled_address(b)) else "" for b in bookie_ids}
+        if unknown := [bookie_id for bookie_id, host in hosts.items() if not host]:
+            hosts |= await self._registration.hosts.addresses_of(unknown)
+        return hosts
 
 
 class RackFile:

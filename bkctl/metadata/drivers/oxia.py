@@ -173,7 +173,9 @@ class OxiaTree(OxiaSession):
         async def read(shard: Shard, wanted: list[str]) -> None:
             gets = [{"key": key, "include_value": values} for key in wanted]
             request = encode(oxia.READ_REQUEST, {"shard": shard.id, "gets": gets})
+            sent_s = asyncio.get_running_loop().time()
             records = await self._collect(shard, "Read", request, oxia.READ_RESPONSE)
+            self._pace.record_response(asyncio.get_running_loop().time() - sent_s)
             if len(records) != len(wanted):
                 raise MetadataUnreachableError(f"Oxia returned {len(records)} of {len(wanted)} records")
             for key, record in zip(wanted, records, strict=True):

@@ -3,20 +3,23 @@
 A request that the server did not execute is retried for up to the session timeout. Reads are also retried
 after a connection loss. Writes are not, because their outcome is unknown and only the caller can distinguish
 its own node from that of another client.
+
+A server responds in order, so a request does not time out while earlier ones are being answered.
 """
 
 import asyncio
+import math
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from operator import methodcaller
-from typing import Any
+from typing import Any, TypeVar
 
 from kazoo import exceptions as zk
 from kazoo.client import KazooClient
 from kazoo.protocol.states import EventType, WatchedEvent, ZnodeStat
 
-from bkctl.errors import NodeExistsError, NoNodeError
+from bkctl.errors import BkctlError, NodeExistsError, NoNodeError
 from bkctl.metadata.api import CreateOp, DeleteOp, EventKind, Node, Op, SessionState, SetOp, Stat, Watcher
 from bkctl.metadata.drivers.session import READS_PER_ITERATION, Change
 from bkctl.metadata.drivers.validation import ancestors, check_multi, check_path, check_write, parent_and_name
@@ -24,11 +27,15 @@ from bkctl.metadata.drivers.zookeeper_connection import Peer
 from bkctl.metadata.drivers.zookeeper_errors import NO_RESPONSE, NOT_EXECUTED, translate_error
 from bkctl.metadata.drivers.zookeeper_multi_read import NODES_MIN, MultiRead, next_count, supports_multi_read
 from bkctl.metadata.drivers.zookeeper_session import ZooKeeperSession, session_number
+from bkctl.metadata.retry import STORE_UNAVAILABLE
 from bkctl.runtime import running_time
 from bkctl.runtime.backoff import Backoff
+from bkctl.runtime.tasks import together
+
+T = TypeVar("T")
 
 _RETRY_S, _RETRY_S_MAX = 0.02, 0.5
-_VERSION_WAIT_S = 0.2  # if a server takes longer to report its version, single reads start meanwhile
+_VERSION_WAIT_S = 0.01  # if a server takes longer to report its version, single reads start meanwhile
 _PARENT_ATTEMPTS_MAX = 100  # other clients may delete the parents while they are being created
 _EVENT_KINDS = {
     EventType.CREATED: EventKind.CREATED,
@@ -86,6 +93,7 @@ class ZooKeeperTree(ZooKeeperSession):
     _version_check: "tuple[Peer, asyncio.Task[bool]] | None" = None  # of the latest connection that needed it
     _multi_read_rejected = False
     _multi_read_count = NODES_MIN
+    _retries = 0  # later requests may overtake one that is retried
 
     async def close(self) -> None:
         check, self._version_check = self._version_check, None
@@ -104,11 +112,12 @@ class ZooKeeperTree(ZooKeeperSession):
         for path in paths:
             check_path(path)
         try:
-            async with running_time.timeout(self._session_timeout_ms / 1000):
+            async with running_time.Timeout(self._session_timeout_ms / 1000, self._last_progress_s):
                 nodes = await self._get_in_bulk(paths) if len(paths) >= NODES_MIN else []
                 if rest := paths[len(nodes) :]:
                     with suppress(zk.KazooException):
                         return nodes + await self._get_pipelined(rest)
+                    self._retries += 1
                     nodes += await super().get_many(rest)  # retry each path, or report its error
                 return nodes
         except TimeoutError as exc:
@@ -148,6 +157,8 @@ class ZooKeeperTree(ZooKeeperSession):
             check = asyncio.create_task(supports_multi_read(peer, self._access, timeout_s))
             self._version_check = peer, check
             await asyncio.wait([check], timeout=min(_VERSION_WAIT_S, timeout_s / 4))
+        if self._rate.is_limited:  # single reads would take much longer than the check
+            await asyncio.wait([check], timeout=self._session_timeout_ms / 1000 / 4)
         return peer if check.done() and not check.cancelled() and check.result() else None
 
     async def _get_pipelined(self, paths: Sequence[str]) -> list[Node | None]:
@@ -158,7 +169,10 @@ class ZooKeeperTree(ZooKeeperSession):
                 replies.append(await self._send(methodcaller("get_async", path), None))
                 if len(replies) % READS_PER_ITERATION == 0:
                     await asyncio.sleep(0)
-            return [await _node_or_none(reply) for reply in replies]
+            nodes = [await _node_or_none(reply) for reply in replies]
+            if len(nodes) >= self._multi_read_count:  # later multi-reads need not start small
+                self._multi_read_count = next_count(nodes, len(nodes))
+            return nodes
         finally:
             for reply in replies:  # otherwise asyncio logs "exception was never retrieved"
                 reply.cancel() or reply.cancelled() or reply.exception()
@@ -253,6 +267,15 @@ class ZooKeeperTree(ZooKeeperSession):
         check_path(path)
         await self._read(path, lambda client: client.sync_async(path), None)
 
+    async def in_order(self, *reads: Callable[[], Awaitable[T]]) -> list[T]:
+        retries_before = self._retries
+        try:
+            results = await together(*(read() for read in reads))
+        except BkctlError as error:
+            if self._retries == retries_before or isinstance(error, STORE_UNAVAILABLE):
+                raise
+        return list(results) if self._retries == retries_before else await super().in_order(*reads)
+
     async def _read(
         self, path: str, send: Callable[[KazooClient], object], arm: Callable[[], None] | None
     ) -> Any:
@@ -280,12 +303,19 @@ class ZooKeeperTree(ZooKeeperSession):
     ) -> Any:
         """Return the result of `request`, and retry it with backoff after the errors in `retryable`."""
         backoff = Backoff(_RETRY_S, _RETRY_S_MAX)
+        failed_s = math.inf
+
+        def progress_s() -> float:  # other responses must not prolong the retries of a failing request
+            return min(self._last_progress_s(), failed_s)
+
         try:
-            async with running_time.timeout(self._session_timeout_ms / 1000):
+            async with running_time.Timeout(self._session_timeout_ms / 1000, progress_s):
                 while True:
                     try:
                         return await request()
                     except retryable:
+                        self._retries += 1
+                        failed_s = progress_s()
                         await asyncio.sleep(backoff.take())
         except TimeoutError as exc:
             raise self._unreachable(path) from exc

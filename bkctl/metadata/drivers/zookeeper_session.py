@@ -13,6 +13,7 @@ therefore abandons a session that stays suspended, as ZooKeeper's client does si
 
 import asyncio
 import logging
+import math
 import threading
 from collections.abc import Callable
 from functools import partial
@@ -26,10 +27,11 @@ from kazoo.retry import KazooRetry
 from kazoo.security import CREATOR_ALL_ACL
 
 from bkctl.errors import BadInputError, MetadataAccessError, MetadataLostError, MetadataUnreachableError
-from bkctl.metadata.api import SessionState
+from bkctl.metadata.api import SessionState, is_urgent
 from bkctl.metadata.drivers.session import SessionTree
 from bkctl.metadata.drivers.zookeeper_connection import LoopHandler, Servers
 from bkctl.runtime import running_time
+from bkctl.runtime.rate_limiter import RateLimiter
 from bkctl.runtime.threads import try_start
 from bkctl.security.zookeeper_access import OPEN, ZooKeeperAccess
 
@@ -38,7 +40,8 @@ _CLOSE_S = 2.0  # if the server is unreachable, the session expires on its own
 _SUSPENDED_MAX = 1.5  # in session timeouts
 # kazoo wakes its thread through a socket pair that holds about 270 wake-ups. Any more would block the event
 # loop.
-_IN_FLIGHT_MAX = 128
+_UNSENT_MAX, _UNSENT_WAIT_S = 128, 0.001
+_IN_FLIGHT_MAX = 1_000  # the default of a server's globalOutstandingLimit
 
 log = logging.getLogger(__name__)
 _log = logging.getLogger(__name__ + ".kazoo")
@@ -94,8 +97,8 @@ class _Client(KazooClient):  # type: ignore[misc] # kazoo ships no types
 class ZooKeeperSession(SessionTree):
     """A session with the servers in `hosts`, such as "h1:2181,h2:2181", optionally followed by "/chroot".
 
-    `session_timeout_ms` is both the requested session timeout and the timeout of each call. The server may
-    grant a different one, by default between 2 and 20 of its ticks.
+    `session_timeout_ms` is both the requested session timeout and how long a call waits without progress.
+    The server may grant a different one, by default between 2 and 20 of its ticks.
 
     Opening raises MetadataUnreachableError if no server responds within the session timeout,
     MetadataAccessError if ZooKeeper rejects the identity, and BadInputError if `hosts` is malformed.
@@ -118,6 +121,9 @@ class ZooKeeperSession(SessionTree):
         self._opening = asyncio.Lock()
         self._settled = asyncio.Event()  # set when the session is connected or lost
         self._in_flight = asyncio.Semaphore(_IN_FLIGHT_MAX)
+        self._rate = RateLimiter(access.requests_per_s)
+        self._rate_queue, self._send_queue = asyncio.Lock(), asyncio.Lock()  # they keep the requests in order
+        self._progress_s = -math.inf
 
     @property
     def session_id(self) -> int:
@@ -231,25 +237,46 @@ class ZooKeeperSession(SessionTree):
             f"no response from ZooKeeper at {self._hosts} for {path} within {limit_s:g} s{reasons}"
         )
 
+    def _last_progress_s(self) -> float:
+        """Return when the queue of requests last advanced. Waiting for the rate limit counts as progress."""
+        if self._rate_queue.locked() and self._state is SessionState.CONNECTED:
+            return asyncio.get_running_loop().time()
+        return self._progress_s
+
+    async def _wait_for_turn(self) -> None:
+        """Wait until the limits allow another request, and count it as in flight."""
+        if self._rate.is_limited and not is_urgent.get():
+            async with self._rate_queue:
+                await self._rate.acquire()
+                self._progress_s = self._last_progress_s()
+        async with self._send_queue:
+            await self._in_flight.acquire()
+            try:
+                await self._settled.wait()
+                while self._client is not None and len(self._client._queue) >= _UNSENT_MAX:
+                    await asyncio.sleep(_UNSENT_WAIT_S)
+            except BaseException:
+                self._in_flight.release()
+                raise
+
     async def _send(
         self, send: Callable[[KazooClient], object], arm: Callable[[], None] | None
     ) -> "asyncio.Future[Any]":
-        """Send a request once the in-flight limit allows it, and return the future of its response."""
+        """Send a request once the limits allow it, and return the future of its response."""
         self._require_session()
-        await self._in_flight.acquire()
+        await self._wait_for_turn()
         try:
-            await self._settled.wait()
             self._require_session()
             client = self._client
             assert client is not None  # implied by `_require_session`
             # Do not send while kazoo is connecting, because it does not consume wake-ups then (see
-            # _IN_FLIGHT_MAX). Also do not send in a session that kazoo has started on its own after an expiry
+            # _UNSENT_MAX). Also do not send in a session that kazoo has started on its own after an expiry
             # that this driver has not yet been notified of.
             client_id = client.client_id
             if client_id is None or session_number(client_id[0]) != self._session_id:
                 raise zk.ConnectionLoss
             reply: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
-            client.handler.on_next_result = partial(self._on_reply, reply, arm)
+            client.handler.on_next_result = partial(self._on_reply, reply, arm, reply.get_loop().time())
             send(client)
         except BaseException:
             self._in_flight.release()
@@ -257,7 +284,15 @@ class ZooKeeperSession(SessionTree):
         reply.add_done_callback(lambda _: self._in_flight.release())
         return reply
 
-    def _on_reply(self, reply: "asyncio.Future[Any]", arm: Callable[[], None] | None, result: Any) -> None:
+    def _on_reply(
+        self, reply: "asyncio.Future[Any]", arm: Callable[[], None] | None, sent_s: float, result: Any
+    ) -> None:
+        if result.successful() or isinstance(result.exception, zk.NoNodeError | zk.NodeExistsError):
+            self._progress_s = reply.get_loop().time()
+            self._pace.record_response(self._progress_s - sent_s)
+            # kazoo drops a connection whose ping is late, even if that only waits behind other responses.
+            if self._client is not None and (ping := self._client._connection.ping_outstanding).is_set():
+                ping.clear()
         if reply.done():  # cancelled, so the caller does not expect a watch
             return
         if not result.successful():

@@ -2,7 +2,7 @@
 
 import re
 import sys
-from collections.abc import AsyncIterator
+from contextlib import aclosing
 from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
@@ -21,14 +21,12 @@ from bkctl.errors import NoNodeError, NotFoundError
 from bkctl.formats.ledger_path import ledger_path
 from bkctl.metadata.api import UNKNOWN, Node
 from bkctl.operations.metadata.nodes import NODE_KINDS, classify_node
-from bkctl.runtime.batches import batched
 from bkctl.runtime.text import format_bytes
 from bkctl.runtime.timestamps import iso_time
 
 if TYPE_CHECKING:
     from bkctl.metadata.store import MetadataStore
 
-_READS_AT_ONCE = 128
 
 PathArgument = Annotated[
     str,
@@ -117,35 +115,26 @@ def _absolute(store: "MetadataStore", path: str) -> str:
 
 async def _rows(kind: str, path: str, depth: int, columns: list[Column]) -> None:
     writer = RowWriter(kind, columns, global_options(), stream=sys.stdout)
+    from bkctl.metadata.tree_walk import TreeWalk
+
     async with metadata_store(metadata_uri()) as store:
         start = _absolute(store, path)
-        if await store.tree.exists(start) is None:
-            raise NotFoundError(f"there is no node {start}; see 'bkctl metadata ls'")
-        async for rows in _below(store, start, depth):
-            writer.write(rows)
-            if writer.full:
-                break
+        try:
+            names, _ = await store.tree.children(start)
+        except NoNodeError:
+            raise NotFoundError(f"there is no node {start}; see 'bkctl metadata ls'") from None
+        async with aclosing(
+            TreeWalk(store.tree, _sorted_paths).nodes(_sorted_paths(start, names), depth)
+        ) as groups:
+            async for group in groups:
+                writer.write([_row(store, each, node) for each, node in group if node is not None])
+                if writer.full:
+                    break
     writer.end()
 
 
-async def _below(store: "MetadataStore", parent: str, depth: int) -> AsyncIterator[list[Row]]:
-    import asyncio
-
-    names = sort_for_output(await store.tree.child_names(parent))  # it may have been deleted meanwhile
-    for batch in batched(names, _READS_AT_ONCE):
-        paths = [f"{parent.rstrip('/')}/{name}" for name in batch]
-        nodes = await asyncio.gather(*(_node(store, path) for path in paths))
-        group: list[Row] = []
-        for path, node in zip(paths, nodes, strict=True):
-            if node is None:
-                continue
-            group.append(_row(store, path, node))
-            if depth > 1 and node.stat.child_count:
-                yield group
-                group = []
-                async for rows in _below(store, path, depth - 1):
-                    yield rows
-        yield group
+def _sorted_paths(parent: str, names: list[str]) -> list[str]:
+    return [f"{parent.rstrip('/')}/{name}" for name in sort_for_output(names)]
 
 
 async def _node(store: "MetadataStore", path: str) -> Node | None:
