@@ -42,10 +42,12 @@ class Pace:
 
     Attributes:
         requested_bytes: The expected size of all outstanding responses to scans.
+        responded_s: The event loop's time of the latest response that was measured.
     """
 
     def __init__(self) -> None:
         self.requested_bytes = 0
+        self.responded_s = -math.inf
         self._round_trip_s = math.inf
         self._window_bytes = _WINDOW_BYTES_FIRST
         self._adjustments = 0
@@ -64,6 +66,7 @@ class Pace:
 
     def record_response(self, elapsed_s: float) -> None:
         """Record the response time of any request."""
+        self.responded_s = asyncio.get_running_loop().time()
         self._round_trip_s = min(self._round_trip_s, elapsed_s)
 
     def restart(self) -> None:
@@ -80,7 +83,8 @@ class Pace:
             result = await request
         finally:
             self.requested_bytes -= size_bytes
-        elapsed_s = loop.time() - sent_s
+        self.responded_s = loop.time()
+        elapsed_s = self.responded_s - sent_s
         if self._round_trip_s == math.inf:  # only a driver may lower it, because a wrapper may have a cache
             self.record_response(elapsed_s)
         if adjustments == self._adjustments:

@@ -123,7 +123,7 @@ class ZooKeeperSession(SessionTree):
         self._in_flight = asyncio.Semaphore(_IN_FLIGHT_MAX)
         self._rate = RateLimiter(access.requests_per_s)
         self._rate_queue, self._send_queue = asyncio.Lock(), asyncio.Lock()  # they keep the requests in order
-        self._progress_s = -math.inf
+        self._permitted_s = -math.inf  # when the rate limit last let a request pass
 
     @property
     def session_id(self) -> int:
@@ -241,14 +241,14 @@ class ZooKeeperSession(SessionTree):
         """Return when the queue of requests last advanced. Waiting for the rate limit counts as progress."""
         if self._rate_queue.locked() and self._state is SessionState.CONNECTED:
             return asyncio.get_running_loop().time()
-        return self._progress_s
+        return max(self._pace.responded_s, self._permitted_s)
 
     async def _wait_for_turn(self) -> None:
         """Wait until the limits allow another request, and count it as in flight."""
         if self._rate.is_limited and not is_urgent.get():
             async with self._rate_queue:
                 await self._rate.acquire()
-                self._progress_s = self._last_progress_s()
+                self._permitted_s = self._last_progress_s()
         async with self._send_queue:
             await self._in_flight.acquire()
             try:
@@ -288,8 +288,7 @@ class ZooKeeperSession(SessionTree):
         self, reply: "asyncio.Future[Any]", arm: Callable[[], None] | None, sent_s: float, result: Any
     ) -> None:
         if result.successful() or isinstance(result.exception, zk.NoNodeError | zk.NodeExistsError):
-            self._progress_s = reply.get_loop().time()
-            self._pace.record_response(self._progress_s - sent_s)
+            self._pace.record_response(reply.get_loop().time() - sent_s)
             # kazoo drops a connection whose ping is late, even if that only waits behind other responses.
             if self._client is not None and (ping := self._client._connection.ping_outstanding).is_set():
                 ping.clear()
