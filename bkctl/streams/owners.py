@@ -1,27 +1,39 @@
 """Finds the stream that a ledger belongs to.
 
 DistributedLog leaves no trace of the stream in a ledger's metadata, so the lookup reads the segments of all
-streams. In a store without streams it costs a few requests.
+streams. The streams at one depth share four round trips, and an empty one needs no request of its own.
 """
 
 import re
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
 
-from bkctl.errors import CorruptDataError, MetadataAccessError
+from bkctl.errors import CorruptDataError
 from bkctl.metadata.api import MetadataTree
+from bkctl.runtime.batches import batched
 from bkctl.runtime.tasks import ConcurrentMap
 from bkctl.runtime.text import first_of
-from bkctl.streams.discovery import HOME, binding_in, find_namespaces, read_outline, read_stream
+from bkctl.streams.discovery import (
+    GROUP_STREAMS,
+    GROUPS_AT_ONCE,
+    HOME,
+    SNAPSHOT_ATTEMPTS,
+    binding_in,
+    changing_too_fast,
+    find_namespaces,
+    read_permitted,
+    read_persistent,
+    sorted_children,
+)
 from bkctl.types import LedgerId
 
 if TYPE_CHECKING:
     from bkctl.formats.log_segment import LogSegment
 
 _SEARCHED_NODES_MAX = 5_000  # keeps commands fast in a store that other applications share
-_STREAMS_AT_ONCE = 32
+_PARTS = tuple(f"/{HOME}/{name}" for name in ("allocation", "ledgers", "subscribers"))
 _NAMES_SHOWN = 5
 _SUBNAMESPACE = re.compile(r"^\.subnamespaces/NS_[0-9]+/")
 
@@ -46,26 +58,105 @@ async def stream_owners(
 ) -> dict[LedgerId, StreamOwner]:
     """Map the ledgers of the cluster at `root` to their streams; with `only`, just those ledgers.
 
-    Ledgers that belong to no stream are left out, and so are namespaces that the session may not read.
+    Ledgers that belong to no stream are left out, and so are streams that the session may not read.
     Raises MetadataStoreError.
     """
-    found: dict[LedgerId, StreamOwner] = {}
-    wanted = None if only is None else set(only)
-    if wanted is not None and not wanted:
-        return found
-    for namespace in (await find_namespaces(tree, root, _SEARCHED_NODES_MAX)).paths:
-        with suppress(MetadataAccessError):
-            outline = await read_outline(tree, root, namespace)
-            bound = [path for path, node in outline.items() if binding_in(node.data)]
-            homes = [path for path in outline if path.endswith(f"/{HOME}")]
-            async with ConcurrentMap(partial(read_stream, tree), homes, _STREAMS_AT_ONCE) as streams:
-                for home in homes:
-                    nodes = await anext(streams)
-                    owners = owners_in(home, {path: node.data for path, node in nodes.items()}, bound)
-                    found |= {i: owner for i, owner in owners.items() if wanted is None or i in wanted}
-                    if wanted is not None and len(found) == len(wanted):
-                        return found
-    return found
+    search = OwnerSearch(None if only is None else set(only))
+    await search.run(tree, root)
+    return search.owners
+
+
+class OwnerSearch:
+    """A search for the streams of ledgers, whose partial results remain valid if it is cancelled.
+
+    Attributes:
+        owners: The streams of the ledgers that were found so far.
+        listed: The nodes that may be streams, as far as they are known.
+        checked: Those of them that have been read.
+    """
+
+    def __init__(self, wanted: set[LedgerId] | None = None) -> None:
+        self._wanted = wanted
+        self.owners: dict[LedgerId, StreamOwner] = {}
+        self.listed = self.checked = 0
+
+    async def run(self, tree: MetadataTree, root: str) -> None:
+        """Search until all wanted ledgers are found; see `stream_owners`."""
+        if self._has_found_all():
+            return
+        namespaces = list((await find_namespaces(tree, root, _SEARCHED_NODES_MAX)).paths)
+        parents, is_top = list(namespaces), True
+        read = partial(self._read_group, tree, root, namespaces)
+        while parents:
+            paths = []
+            for parent, names in zip(parents, await sorted_children(tree, parents, []), strict=True):
+                if is_top and HOME in names:  # it is a stream too, and is listed again after it was read
+                    paths.append(parent)
+                else:
+                    paths += [path for name in names if name != HOME and (path := f"{parent}/{name}") != root]
+            self.listed += len(paths)
+            parents, is_top = [], False
+            async with ConcurrentMap(read, batched(paths, GROUP_STREAMS), GROUPS_AT_ONCE) as groups:
+                async for with_children in groups:
+                    if self._has_found_all():
+                        return
+                    parents += with_children
+
+    def _has_found_all(self) -> bool:
+        return self._wanted is not None and len(self.owners) == len(self._wanted)
+
+    async def _read_group(
+        self, tree: MetadataTree, root: str, namespaces: list[str], paths: Sequence[str]
+    ) -> list[str]:
+        """Read each path as if it were a stream, and return those that may have streams below them."""
+        nodes = await read_persistent(tree, [path + part for path in paths for part in ("", *_PARTS)], [])
+        parents, streams, to_list = [], dict[str, dict[str, bytes]](), []
+        for path in filter(nodes.__contains__, paths):
+            if binding := binding_in(nodes[path].data):
+                if binding.ledgers_path.rstrip("/") != root:
+                    continue
+                namespaces.append(path)
+            home = f"{path}/{HOME}"
+            allocation, segments, subscribers = (nodes.get(path + part) for part in _PARTS)
+            if allocation or segments:
+                streams[home] = {f"{home}/allocation": allocation.data if allocation else b""}
+            # A ledger may have moved from the allocation to the first segment between the two reads.
+            was_allocated = allocation and (allocation.stat.version or allocation.data)
+            if was_allocated or (segments and segments.stat.child_count):
+                to_list.append(f"{home}/ledgers")
+                if subscribers and subscribers.stat.child_count:
+                    to_list.append(f"{home}/subscribers")
+            if nodes[path].stat.child_count > (home in streams):
+                parents.append(path)
+        await _add_children(tree, to_list, streams)
+        for home, data in streams.items():
+            owners = owners_in(home, data, namespaces).items()
+            self.owners |= {i: owner for i, owner in owners if self._wanted is None or i in self._wanted}
+        self.checked += len(paths)
+        return parents
+
+
+async def _add_children(tree: MetadataTree, parents: list[str], streams: dict[str, dict[str, bytes]]) -> None:
+    """Add the children of `parents` to the nodes of their streams, which are keyed by their homes.
+
+    The completion of a segment renames it, so a parent is listed again if one of its children has vanished.
+    """
+    for _ in range(SNAPSHOT_ATTEMPTS):
+        unread = {
+            path: parent
+            for parent, names in zip(parents, await sorted_children(tree, parents, []), strict=True)
+            for name in names
+            if (path := f"{parent}/{name}") not in streams[parent.rpartition("/")[0]]
+        }
+        denied: list[str] = []
+        nodes = await read_permitted(tree, list(unread), denied)
+        vanished = unread.keys() - denied
+        for path, node in nodes.items():
+            streams[unread[path].rpartition("/")[0]][path] = node.data
+            vanished.remove(path)
+        if not (parents := sorted({unread[path] for path in vanished})):
+            return
+    raise changing_too_fast(parents[0].rpartition("/")[0])
 
 
 def stream_at(home: str, namespaces: Iterable[str]) -> StreamOwner:

@@ -8,7 +8,7 @@ import pytest
 
 from bkctl.errors import MetadataAccessError
 from bkctl.formats.log_binding import Binding, encode_binding
-from bkctl.metadata.api import CreateOp, MetadataTree, Node, SetOp
+from bkctl.metadata.api import CreateOp, DeleteOp, MetadataTree, Node, SetOp
 from bkctl.metadata.drivers.memory import MemoryTree
 from bkctl.streams.discovery import find_namespaces, read_stream
 from bkctl.streams.owners import StreamOwner, describe_streams, stream_owners
@@ -97,3 +97,35 @@ async def test_a_segment_that_starts_during_the_read_is_not_left_in_the_allocati
         b"",
         b"1",
     )
+
+
+async def test_a_segment_that_is_renamed_during_the_search_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
+    tree, segments = await javas_streams("/dl", "subscribers"), "/dl/subscribed/<default>/ledgers"
+    (name,), get_many = await tree.child_names(segments), tree.get_many
+
+    async def renaming(paths: Sequence[str]) -> list[Node | None]:
+        if (old := f"{segments}/{name}") in paths:
+            await tree.multi([CreateOp(f"{segments}/logrecs_9", (await tree.get(old)).data), DeleteOp(old)])
+        return await get_many(paths)
+
+    monkeypatch.setattr(tree, "get_many", renaming)
+    assert list(await stream_owners(tree, ROOT)) == [170]
+    assert await tree.child_names(segments) == ["logrecs_9"]
+
+
+async def test_streams_below_streams_are_found_beside_an_unreadable_one(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    tree = await javas_streams("/dl")
+    paths = "/dl", "/dl/a", "/dl/a/b", "/dl/denied", "/dl/z"
+    await put(tree, {f"{path}/<default>/allocation": b"%d" % n for n, path in enumerate(paths)})
+    get_many = tree.get_many
+
+    async def guarded(paths: Sequence[str]) -> list[Node | None]:
+        if any("denied" in path for path in paths):
+            raise MetadataAccessError("no access")
+        return await get_many(paths)
+
+    monkeypatch.setattr(tree, "get_many", guarded)
+    owners = await stream_owners(tree, ROOT)
+    assert {i: owner.stream for i, owner in owners.items()} == {0: "dl", 1: "a", 2: "a/b", 4: "z"}
