@@ -5,7 +5,7 @@ Source: upstream ZKRegistrationManager, BookKeeperAdmin.
 
 import uuid
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import aclosing, suppress
 from dataclasses import dataclass
 from functools import partial
 
@@ -21,15 +21,16 @@ from bkctl.errors import (
 from bkctl.formats import layout as layout_format
 from bkctl.formats.layout import Layout
 from bkctl.formats.ledger_path import ManagerType, is_ledger_child, is_special_child
-from bkctl.metadata.api import ANY_VERSION, CreateOp, MetadataTree
+from bkctl.metadata.api import ANY_VERSION, ITEMS_AT_ONCE, CreateOp, MetadataTree
 from bkctl.metadata.bookie_nodes import list_bookies, no_cluster
 from bkctl.metadata.flat_store import DEPTH_IN_USE, read_outline
+from bkctl.metadata.scan import scan_children
 from bkctl.runtime.tasks import for_each, map_concurrently
 from bkctl.runtime.text import count_of
 
 _INSTANCE_ID_BYTES_MAX = 256
 _ID_GENERATORS = ("idgen", "idgen-long")
-_DELETED_AT_ONCE = 128
+_PATHS_KEPT = 10_000  # for each level of a subtree that is being deleted, plus one listing
 
 
 @dataclass(frozen=True, slots=True)
@@ -139,15 +140,14 @@ async def format_cluster(tree: MetadataTree, root: str, layout: Layout) -> str:
     # Delete the instance id first, so that a bookie that starts now cannot find its old cluster without its
     # ledgers.
     instance_id = str(uuid.uuid4())
-    await _delete_subtree(tree, f"{root}/INSTANCEID")
-    await _delete_subtree(tree, f"{root}/cookies")
+    await _delete_subtrees(tree, [f"{root}/INSTANCEID"])
+    await _delete_subtrees(tree, [f"{root}/cookies"])
     managers = {(old_layout or layout).manager, layout.manager}
-    for name in children:
-        is_ledgers = any(is_ledger_child(manager, name) for manager in managers)
-        if is_ledgers or name in _ID_GENERATORS or name.startswith("ID-"):
-            await _delete_subtree(tree, f"{root}/{name}")
-    for name in ("underreplication/ledgers", "underreplication/locks", "underreplication/bkctl/versions"):
-        await _delete_subtree(tree, f"{root}/{name}")
+    ledgers = [name for name in children if any(is_ledger_child(manager, name) for manager in managers)]
+    counters = [name for name in children if name in _ID_GENERATORS or name.startswith("ID-")]
+    repairs = [f"underreplication/{name}" for name in ("ledgers", "locks", "bkctl/versions")]
+    for names in (ledgers, counters + repairs):
+        await _delete_subtrees(tree, [f"{root}/{name}" for name in names])
     await tree.create_if_missing(f"{root}/available/readonly")
     # Never delete LAYOUT, so that a run that resumes after an interruption does not have to guess it.
     if not await tree.create_if_missing(f"{root}/LAYOUT", layout_format.encode(layout)):
@@ -180,10 +180,11 @@ async def nuke_cluster(
             raise RefusedError(f"{root}/{name} does not belong to BookKeeper: delete it manually first")
     # Delete the cookies first, because no bookie starts without one. Delete the instance id and the layout
     # last, so that an interrupted run can be repeated.
-    last = ("INSTANCEID", "LAYOUT")
-    for name in ["cookies", *(name for name in children if name not in ("cookies", *last)), *last]:
-        await _delete_subtree(tree, f"{root}/{name}")
-    await _delete_subtree(tree, root)
+    ledgers = [name for name in children if not is_special_child(name)]
+    others = sorted(set(children).difference(ledgers, ("cookies", "INSTANCEID", "LAYOUT")))
+    for names in (["cookies"], ledgers, others, ["INSTANCEID"], ["LAYOUT"]):
+        await _delete_subtrees(tree, [f"{root}/{name}" for name in names])
+    await _delete_subtrees(tree, [root])
 
 
 async def _root_children(tree: MetadataTree, root: str) -> list[str]:
@@ -206,24 +207,30 @@ async def require_no_live_bookies(tree: MetadataTree, root: str) -> None:
         raise RefusedError(f"{bookies_are} registered at {root} ({live[0]} …): stop them first")
 
 
-async def _delete_subtree(tree: MetadataTree, path: str) -> None:
-    """Delete a node and its descendants, and ignore nodes that no longer exist."""
+async def _delete_subtrees(tree: MetadataTree, paths: list[str]) -> None:
+    """Delete nodes and their descendants, and ignore nodes that no longer exist."""
     if tree.is_flat:  # some descendants may lack a parent
-        for depth in range(DEPTH_IN_USE, 0, -1):
-            paths = await tree.descendants(path, depth)
-            await for_each(partial(_try_delete, tree), paths, _DELETED_AT_ONCE)
-    if await _try_delete(tree, path):
-        return
-    try:
-        names, _ = await tree.children(path)
-    except NoNodeError:
-        return
-    children = [f"{path}/{name}" for name in names]
-    gone = await map_concurrently(partial(_try_delete, tree), children, _DELETED_AT_ONCE)
-    for child, is_gone in zip(children, gone, strict=True):
-        if not is_gone:
-            await _delete_subtree(tree, child)
-    await _delete_subtree(tree, path)  # another client may have added a child
+        for path in paths:
+            for depth in range(DEPTH_IN_USE, 0, -1):
+                await for_each(partial(_try_delete, tree), await tree.descendants(path, depth), ITEMS_AT_ONCE)
+    await _delete_levels(tree, paths)
+
+
+async def _delete_levels(tree: MetadataTree, paths: list[str]) -> None:
+    """Delete subtrees level by level, so that the round trips do not grow with the number of parents."""
+    while paths:  # another client may add a child
+        gone = await map_concurrently(partial(_try_delete, tree), paths, ITEMS_AT_ONCE)
+        paths = [path for path, is_gone in zip(paths, gone, strict=True) if not is_gone]
+        stats = await map_concurrently(tree.exists, paths, ITEMS_AT_ONCE)
+        counts = {path: stat.child_count if stat else 0 for path, stat in zip(paths, stats, strict=True)}
+        children: list[str] = []
+        async with aclosing(scan_children(tree, paths, counts.__getitem__)) as listings:
+            async for listing in listings:
+                children += [f"{listing.path}/{name}" for name in listing.names]
+                if len(children) >= _PATHS_KEPT:
+                    await _delete_levels(tree, children)
+                    children = []
+        await _delete_levels(tree, children)
 
 
 async def _try_delete(tree: MetadataTree, path: str) -> bool:

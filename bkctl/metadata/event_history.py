@@ -14,14 +14,15 @@ from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import replace
 
-from bkctl.errors import BadVersionError, BkctlError, CorruptDataError, NodeExistsError, NoNodeError
+from bkctl.errors import BadVersionError, BkctlError, CorruptDataError, NodeExistsError
 from bkctl.formats import events as fmt
 from bkctl.formats.events import Event, HistoryNode, Report, Severity, Transition
-from bkctl.metadata.api import MetadataTree, Node, SessionState, Stat
+from bkctl.metadata.api import CreateOp, MetadataTree, Node, SessionState, Stat
 from bkctl.metadata.bookie_nodes import no_cluster
+from bkctl.metadata.drivers.validation import ancestors
 from bkctl.metadata.generations import timeline_path
 from bkctl.runtime.redaction import redact
-from bkctl.runtime.tasks import cancel
+from bkctl.runtime.tasks import cancel, together
 from bkctl.runtime.timestamps import now_ms
 
 _REDACTED_CHARS_MAX = 2_000  # more than is stored, so that truncation cannot disguise a secret
@@ -65,25 +66,34 @@ class EventHistory:
 
     async def create_parents(self) -> None:
         """Create `path`. Raises NoClusterError, so that no part of a deleted cluster is created again."""
-        if await self._tree.exists(f"{self._root}/INSTANCEID") is None:
+        paths = [*(each for each in ancestors(self.path) if each.startswith(f"{self._root}/")), self.path]
+        cluster, *found = await together(*map(self._tree.exists, [f"{self._root}/INSTANCEID", *paths]))
+        if cluster is None:
             raise no_cluster(self._root)
-        if await self._tree.exists(self.path) is not None:
+        if found[-1] is not None:
             return
-        path = self._root
-        for name in self.path.removeprefix(f"{path}/").split("/"):
-            path = f"{path}/{name}"
+        missing = [path for path, stat in zip(paths, found, strict=True) if stat is None]
+        if not self._tree.is_flat:
+            with suppress(NodeExistsError):
+                await self._tree.multi([CreateOp(path) for path in missing])
+                return
+        for path in missing:
             with suppress(NodeExistsError):
                 await self._tree.create(path)
 
     async def _update(self, name: str, reports: Sequence[Report]) -> None:
-        path, stored = f"{self.path}/{name}", None
-        with suppress(NoNodeError):
-            stored = await self._tree.get(path)
+        path = f"{self.path}/{name}"
+        stored, cluster, parent = await together(
+            self._tree.get_if_exists(path),
+            self._tree.exists(f"{self._root}/INSTANCEID"),
+            self._tree.exists(self.path),
+        )
         node = HistoryNode() if stored is None else _decoded(name, stored)
         if not sum(node.add(report, now_ms()) for report in reports):
             return
         if stored is None:
-            await self.create_parents()
+            if cluster is None or parent is None:
+                await self.create_parents()
             await self._tree.create(path, fmt.encode(node))
         else:
             await self._tree.set(path, fmt.encode(node), stored.stat.version)
@@ -124,7 +134,7 @@ class EventQueue:
         self._history = EventHistory(tree, root)
         self._queued: deque[Report] = deque(maxlen=_QUEUED_MAX)
         self._writing: asyncio.Task[None] | None = None
-        self._failing = False
+        self._failing = self._closing = False
 
     def put(
         self, severity: Severity, kind: str, subject: str, text: str, transition: Transition | None = None
@@ -139,6 +149,7 @@ class EventQueue:
 
     async def close(self) -> None:
         """Wait briefly for the queued events, unless the store is known to be unavailable."""
+        self._closing = True
         if self._writing and not self._failing and self._tree.session_state is SessionState.CONNECTED:
             await asyncio.wait([self._writing], timeout=_CLOSE_S)
         await cancel([self._writing])
@@ -154,4 +165,6 @@ class EventQueue:
                     log.info("events cannot be recorded yet, will retry: %s", error)
                 self._failing = True
                 self._queued = deque([*reports, *self._queued], _QUEUED_MAX)
+                if self._closing:
+                    return
                 await asyncio.sleep(_RETRY_S)

@@ -19,6 +19,7 @@ from contextlib import AsyncExitStack, aclosing, contextmanager, suppress
 from dataclasses import replace
 from functools import cached_property, partial
 from heapq import merge
+from itertools import compress
 from typing import TYPE_CHECKING, cast
 
 from bkctl.errors import (
@@ -37,13 +38,13 @@ from bkctl.errors import (
 from bkctl.formats import ledger_metadata
 from bkctl.formats.layout import Layout
 from bkctl.formats.ledger_path import ManagerType, Shape, check_creatable, ledger_path, ledger_paths
-from bkctl.metadata.api import ANY_VERSION, MetadataTree, Node, Watcher
+from bkctl.metadata.api import ANY_VERSION, ITEMS_AT_ONCE, MetadataTree, Node, Watcher
 from bkctl.metadata.flat_store import Outline
 from bkctl.metadata.retry import STORE_UNAVAILABLE, RetryPolicy
 from bkctl.metadata.scan import Listing, read_nodes, scan_children, scan_keys
 from bkctl.metadata.watcher import WatchTasks
 from bkctl.runtime.batches import batched
-from bkctl.runtime.tasks import together
+from bkctl.runtime.tasks import map_concurrently, together
 from bkctl.types import LedgerId, LedgerMetadata, Versioned
 
 if TYPE_CHECKING:
@@ -160,6 +161,13 @@ class LedgerManager:
         """
         return await self._read(ledger_id, None)
 
+    async def read_node(self, ledger_id: LedgerId) -> tuple[str, Node]:
+        """Return a ledger's path and its undecoded node. Raises NoSuchLedgerOnMetadataServerError."""
+        path = self._path(ledger_id)
+        if (node := await self._tree.get_if_exists(path)) is None:
+            raise _no_such_ledger(ledger_id)
+        return path, node
+
     async def exists(self, ledger_id: LedgerId) -> bool:
         """Return whether the ledger exists, even if its metadata is corrupt."""
         return await self._tree.exists(self._path(ledger_id)) is not None
@@ -241,11 +249,17 @@ class LedgerManager:
         return Versioned(metadata, stat.version)
 
     async def delete(
-        self, ledger_id: LedgerId, *, timeout_ms: float | None = 0, version: int = ANY_VERSION
+        self,
+        ledger_id: LedgerId,
+        *,
+        timeout_ms: float | None = 0,
+        version: int = ANY_VERSION,
+        prune: bool = True,
     ) -> None:
         """Delete a ledger's metadata. A missing ledger is not an error.
 
-        Raises BadVersionError if a `version` is given, and the metadata has another one.
+        A caller that deletes many ledgers turns `prune` off, and calls that method once at its end. Raises
+        BadVersionError if a `version` is given, and the metadata has another one.
         """
         path = self._path(ledger_id)
         retry = RetryPolicy(self._tree, timeout_ms, retries=_RETRIES)
@@ -253,21 +267,38 @@ class LedgerManager:
             await retry.call(partial(self._tree.delete, path, version))
         except NoNodeError:
             pass
-        # In a flat store a parent could be deleted while it gets a child, which Java bookies would then miss.
-        if self._manager in _PRUNING_MANAGERS and not self._tree.is_flat:
-            await self._prune(path)
+        if prune:
+            await self.prune([ledger_id])
 
-    async def delete_stray(self, path: str) -> None:
-        """Delete a node that `ranges` reports as stray, or a descendant of such a node.
+    async def prune(self, deleted: Iterable[LedgerId]) -> None:
+        """Delete the empty ancestors of deleted ledgers. Failures are ignored, because those do no harm."""
+        # In a flat store a parent could be deleted while it gets a child, which Java bookies would then miss.
+        if self._manager not in _PRUNING_MANAGERS or self._tree.is_flat:
+            return
+        gone: Iterable[str] = map(self._path, deleted)
+        while parents := sorted({path.rpartition("/")[0] for path in gone} - {self._root}):
+            if len(parents) == 1:  # the deletion of one ledger needs no tasks
+                gone = parents if await self._try_delete(parents[0]) else ()
+            else:
+                gone = compress(parents, await map_concurrently(self._try_delete, parents, ITEMS_AT_ONCE))
+
+    async def list_strays(self) -> list[str]:
+        """Return the paths that `ranges` reports as stray."""
+        strays: list[str] = []
+        async for _ in self.ranges(strays.append):
+            pass
+        return strays
+
+    async def delete_stray(self, path: str, strays: Sequence[str] | None = None) -> None:
+        """Delete a stray node or one of its descendants. `strays` is a result of `list_strays` to reuse.
 
         Raises:
             NoNodeError: the node does not exist.
             IncorrectParameterError: the node is not stray.
             MetadataStoreError: the node has children, which must be deleted first.
         """
-        strays: list[str] = []
-        async for _ in self.ranges(strays.append):
-            pass
+        if strays is None:
+            strays = await self.list_strays()
         if not any(path == stray or path.startswith(stray + "/") for stray in strays):
             await self._tree.get(path)
             raise IncorrectParameterError(f"{path} is not a stray node among the ledgers")
@@ -450,15 +481,12 @@ class LedgerManager:
             raise MetadataSerializationError(f"{self._path(ledger_id)}: {exc}") from exc
         return replace(metadata, created_ms=node.stat.ctime_ms)
 
-    async def _prune(self, path: str) -> None:
-        """Delete the empty ancestors of `path`. Failures are ignored, because empty nodes are harmless."""
-        parent = path.rpartition("/")[0]
-        while parent != self._root:
-            try:
-                await self._tree.delete_if_exists(parent)
-            except MetadataStoreError:  # usually because it is not empty
-                return
-            parent = parent.rpartition("/")[0]
+    async def _try_delete(self, parent: str) -> bool:
+        try:
+            await self._tree.delete_if_exists(parent)
+        except MetadataStoreError:  # usually because it is not empty
+            return False
+        return True
 
     async def _list_root(self) -> list[str]:
         """Return the names below the root. A walk in a flat store does not need them."""

@@ -1,11 +1,13 @@
 """A metadata tree wrapper that reports a node's previous data before each change, for the undo log."""
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextlib import contextmanager
 from typing import NamedTuple
 
-from bkctl.errors import BadVersionError
+from bkctl.errors import BadVersionError, NotEmptyError
 from bkctl.metadata.api import (
     ANY_VERSION,
+    ITEMS_AT_ONCE,
     UNKNOWN,
     CreateOp,
     MetadataTree,
@@ -15,6 +17,7 @@ from bkctl.metadata.api import (
     Stat,
 )
 from bkctl.metadata.wrapped_tree import WrappedTree
+from bkctl.runtime.tasks import ConcurrentMap, for_each
 
 RECREATED = -1
 _CREATED_MAX = 10_000  # limit on the created nodes that a tree remembers
@@ -52,6 +55,16 @@ class RecordingTree(WrappedTree):
         super().__init__(tree)
         self._record = record
         self._created: dict[str, bytes] = {}  # the nodes that this tree created, with their data
+        self._just_read: dict[str, Node] = {}
+
+    @contextmanager
+    def just_read(self, path: str, node: Node) -> Iterator[None]:
+        """Let the block's first change of `path` record `node`, instead of reading that again."""
+        self._just_read[path] = node
+        try:
+            yield
+        finally:
+            self._just_read.pop(path, None)
 
     async def create(
         self,
@@ -86,8 +99,9 @@ class RecordingTree(WrappedTree):
     async def delete(self, path: str, version: int) -> None:
         while True:
             found = await self._read_checked(path, version)
-            if found.stat.child_count in (0, UNKNOWN):  # otherwise the delete fails
-                await self._record_change(path, found, None)
+            if found.stat.child_count not in (0, UNKNOWN):
+                raise NotEmptyError(f"metadata node {path} has children")
+            await self._record_change(path, found, None)
             try:
                 return await self._tree.delete(path, found.stat.version)
             except BadVersionError:
@@ -96,28 +110,35 @@ class RecordingTree(WrappedTree):
 
     async def multi(self, ops: Sequence[Op]) -> None:
         """Record the old data of each affected node, and run the transaction at the recorded versions."""
-        pinned: list[Op] = []
         creates = {op.path: op.data for op in ops if isinstance(op, CreateOp)}
-        created = set[str]()
-        written = set[str]()
-        for op in ops:
-            if isinstance(op, CreateOp):
-                created.add(op.path)
-            # Otherwise its earlier data is already recorded.
-            elif op.path not in created and op.path not in written:
-                written.add(op.path)
-                found = await self._read_checked(op.path, op.version)
-                op = op._replace(version=found.stat.version)
-                if isinstance(op, SetOp):
-                    await self._record_change(op.path, found, op.data)
-                else:
-                    await self._record_change(op.path, found, creates.get(op.path), anew=op.path in creates)
-            pinned.append(op)
+        firsts: dict[str, int] = {}  # only the first operation on a node replaces its earlier data
+        for place, op in enumerate(ops):
+            firsts.setdefault(op.path, place)
+        changes = {place: first for place in firsts.values() if not isinstance(first := ops[place], CreateOp)}
+        pinned, nodes = list(ops), dict[int, Node]()
+
+        async def read(place: int) -> None:
+            nodes[place] = await self._read_checked(changes[place].path, changes[place].version)
+            pinned[place] = changes[place]._replace(version=nodes[place].stat.version)
+
+        async def record(place: int) -> None:
+            if isinstance(op := changes[place], SetOp):
+                await self._record_change(op.path, nodes[place], op.data)
+            else:
+                await self._record_change(
+                    op.path, nodes[place], creates.get(op.path), anew=op.path in creates
+                )
+
+        if changes:
+            async with ConcurrentMap(read, changes, ITEMS_AT_ONCE) as reads:
+                async for _ in reads:  # in order, so that the error is that of the first operation
+                    pass
+            await for_each(record, changes, ITEMS_AT_ONCE, finish_started=True)
         await self._tree.multi(pinned)
 
     async def _read_checked(self, path: str, version: int) -> Node:
         """Read a node and check its version. Raises NoNodeError or BadVersionError."""
-        found = await self._tree.get(path)
+        found = self._just_read.pop(path, None) or await self._tree.get(path)
         if version not in (ANY_VERSION, found.stat.version):
             raise BadVersionError(f"metadata node {path} has version {found.stat.version}, not {version}")
         return found

@@ -5,25 +5,43 @@ Invariants:
 1. A ledger's metadata is in the undo log before it is deleted, whichever session the admin uses.
 2. Only ledgers that the plan has seen are deleted. A ledger that was created under a planned id afterwards
    stays.
+3. Each ledger is checked, recorded and deleted at one version. Ledgers do not wait for each other, except
+   that their records share a sync.
 """
 
-from collections.abc import Iterable, Mapping
+import asyncio
+from collections.abc import Awaitable, Callable, Iterable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, TypeVar
 
-from bkctl.errors import BkctlError, ConflictError, IncorrectParameterError, MetadataSerializationError
+from bkctl.errors import (
+    BadVersionError,
+    BkctlError,
+    ConflictError,
+    CorruptDataError,
+    IncorrectParameterError,
+    MetadataSerializationError,
+)
+from bkctl.formats import ledger_metadata
+from bkctl.metadata.api import ITEMS_AT_ONCE, Node
 from bkctl.metadata.ledgers import LedgerManager
+from bkctl.metadata.recording_tree import RecordingTree
 from bkctl.operations.files import require_new_file
 from bkctl.operations.ledgers.impact import LedgerImpact, measure_impact
 from bkctl.operations.metadata.identity import require_instance_id
 from bkctl.operations.metadata.recording import undo_scope
 from bkctl.operations.progress import ProgressCallback, notify, report_step
+from bkctl.runtime.tasks import for_each, together
 from bkctl.streams.owners import describe_streams
 from bkctl.types import LedgerId, LedgerMetadata
 
 if TYPE_CHECKING:
     from bkctl.metadata.store import MetadataStore
+
+T = TypeVar("T", bound=LedgerId | str)
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,8 +89,8 @@ async def plan_deletion(
         if isinstance(found, MetadataSerializationError):
             corrupt.append(ledger_id)
 
-    instance_id = await store.instance_id()
-    impact = await measure_impact(store, [each for each in unique if not isinstance(each, str)], remember)
+    ledger_ids = [each for each in unique if not isinstance(each, str)]
+    instance_id, impact = await together(store.instance_id(), measure_impact(store, ledger_ids, remember))
     if segments := [owner for owner in impact.streams.values() if owner.segment is not None]:
         notify(
             progress,
@@ -103,33 +121,81 @@ async def execute_deletion(
     """Delete each target of the plan, and continue after a target that fails."""
     if undo_file is not None:
         require_new_file(undo_file)
-    await require_instance_id(store, plan._instance_id)
-    deleted: list[LedgerId | str] = []
-    errors: dict[LedgerId | str, BkctlError] = {}
     with (
         undo_scope(store, "delete_ledgers", undo_file=undo_file, progress=progress) as scope,
         report_step(progress, "ledgers", len(plan.targets)) as update,
     ):
-        ledgers = LedgerManager(scope.tree, store.root, store.layout)
-        for done, target in enumerate(plan.targets, 1):
+        scope.instance_id = plan._instance_id
+        outcomes = await _Deletion(store, scope.tree, plan, update).run()
+    deleted = tuple(target for target in plan.targets if outcomes[target] is None)
+    errors = {target: error for target in plan.targets if (error := outcomes[target]) is not None}
+    return LedgerDeletionResult(deleted, errors, scope.record_name)
+
+
+class _Deletion:
+    """One execution of a plan, which changes the store only through `tree`."""
+
+    def __init__(
+        self,
+        store: "MetadataStore",
+        tree: RecordingTree,
+        plan: LedgerDeletionPlan,
+        update: Callable[[int, str], None],
+    ) -> None:
+        self._store, self._tree, self._plan, self._update = store, tree, plan, update
+        self._ledgers = LedgerManager(tree, store.root, store.layout)
+        self._cluster_verified = asyncio.Event()  # reads may precede this, but no change
+        self._outcomes: dict[LedgerId | str, BkctlError | None] = {}
+
+    async def run(self) -> dict[LedgerId | str, BkctlError | None]:
+        """Return the error of each target, or None if it was deleted. Raises WrongClusterError."""
+        ledger_ids = [each for each in self._plan.targets if not isinstance(each, str)]
+        await together(self._verify_cluster(), self._delete_each(self._delete_ledger, ledger_ids))
+        if paths := [each for each in self._plan.targets if isinstance(each, str)]:
+            await self._delete_strays(paths)
+        await self._ledgers.prune(each for each in ledger_ids if self._outcomes[each] is None)
+        return self._outcomes
+
+    async def _verify_cluster(self) -> None:
+        await require_instance_id(self._store, self._plan._instance_id)
+        self._cluster_verified.set()
+
+    async def _delete_each(self, delete: Callable[[T], Awaitable[None]], targets: Iterable[T]) -> None:
+        async def attempt(target: T) -> None:
             try:
-                if isinstance(target, str):
-                    await ledgers.delete_stray(target)
-                else:
-                    await _require_as_planned(ledgers, plan, target)
-                    await ledgers.delete(target)
-                deleted.append(target)
+                await delete(target)
+                self._outcomes[target] = None
             except BkctlError as error:
-                errors[target] = error
-            update(done, f"{done:,} done")
-    return LedgerDeletionResult(tuple(deleted), errors, scope.record_name)
+                self._outcomes[target] = error
+            self._update(len(self._outcomes), f"{len(self._outcomes):,} done")
+
+        await for_each(attempt, targets, ITEMS_AT_ONCE)
+
+    async def _delete_ledger(self, ledger_id: LedgerId) -> None:
+        while True:
+            path, node = await self._ledgers.read_node(ledger_id)
+            await self._cluster_verified.wait()
+            _require_as_planned(self._plan, ledger_id, node)
+            with suppress(BadVersionError), self._tree.just_read(path, node):
+                return await self._ledgers.delete(ledger_id, version=node.stat.version, prune=False)
+
+    async def _delete_strays(self, paths: list[str]) -> None:
+        """List the stray nodes once, and delete children before their parents."""
+        try:
+            delete = partial(self._ledgers.delete_stray, strays=await self._ledgers.list_strays())
+        except BkctlError as error:
+            self._outcomes.update((path, error) for path in paths)
+            return
+        for depth in sorted({path.count("/") for path in paths}, reverse=True):
+            await self._delete_each(delete, [path for path in paths if path.count("/") == depth])
 
 
-async def _require_as_planned(ledgers: LedgerManager, plan: LedgerDeletionPlan, ledger_id: LedgerId) -> None:
-    """Raise NoSuchLedgerOnMetadataServerError, or ConflictError if this is not the ledger of the plan."""
+def _require_as_planned(plan: LedgerDeletionPlan, ledger_id: LedgerId, node: Node) -> None:
+    """Raise ConflictError if this is not the ledger of the plan."""
+    created_ms: int | None = node.stat.ctime_ms
     try:
-        created_ms = (await ledgers.read(ledger_id)).value.created_ms
-    except MetadataSerializationError:  # a corrupt ledger can be deleted
+        ledger_metadata.decode(node.data)
+    except CorruptDataError:  # a corrupt ledger can be deleted
         created_ms = None
     if ledger_id not in plan._created_ms or plan._created_ms[ledger_id] != created_ms:
         raise ConflictError(

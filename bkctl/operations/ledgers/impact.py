@@ -1,10 +1,11 @@
 """Determines which entries, streams and Pulsar topics the recovery or deletion of ledgers affects."""
 
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING
 
 from bkctl.errors import MetadataSerializationError, NoSuchLedgerOnMetadataServerError
+from bkctl.runtime.tasks import together
 from bkctl.streams.owners import StreamOwner, describe_streams, stream_owners
 from bkctl.types import LedgerId, LedgerMetadata
 
@@ -12,7 +13,6 @@ if TYPE_CHECKING:
     from bkctl.metadata.store import MetadataStore
 
 _TOPICS_SHOWN = 5
-_LEDGERS_READ_MAX = 10_000
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,8 +43,21 @@ async def measure_impact(
     on_ledger: Callable[[LedgerId, LedgerMetadata | MetadataSerializationError], None] = lambda *_: None,
 ) -> LedgerImpact:
     """Read and summarize the ledgers. `on_ledger` receives each one that exists."""
-    streams = await stream_owners(store.tree, store.root, ledger_ids)
-    users = await _describe_users(store, ledger_ids, streams)
+    streams, (impact, topics) = await together(
+        stream_owners(store.tree, store.root, ledger_ids), _read_ledgers(store, ledger_ids, on_ledger)
+    )
+    return replace(impact, streams=streams, users=_describe_users(streams, topics))
+
+
+async def _read_ledgers(
+    store: "MetadataStore",
+    ledger_ids: Sequence[LedgerId],
+    on_ledger: Callable[[LedgerId, LedgerMetadata | MetadataSerializationError], None],
+) -> tuple[LedgerImpact, set[str]]:
+    """Return the impact without the users, and the ledgers' Pulsar topics."""
+    from bkctl.pulsar.owners import owner_of
+
+    topics: set[str] = set()
     entries = length = unclosed = 0
     missing = []
     async for group in store.ledgers.read_many(ledger_ids):
@@ -57,23 +70,16 @@ async def measure_impact(
                 unclosed += not found.closed
                 entries += found.last_entry_id + 1 if found.closed else 0
                 length += found.length if found.closed else 0
-    return LedgerImpact(streams, users, entries, length, unclosed, tuple(missing))
+                if (owner := owner_of(found.custom_metadata)) is not None and owner.topic:
+                    topics.add(owner.topic)
+    return LedgerImpact({}, "", entries, length, unclosed, tuple(missing)), topics
 
 
-async def _describe_users(
-    store: "MetadataStore", ledger_ids: Sequence[LedgerId], streams: Mapping[LedgerId, StreamOwner]
-) -> str:
+def _describe_users(streams: Mapping[LedgerId, StreamOwner], topics: set[str]) -> str:
     """Return a clause such as "; this affects stream orders in /logs (…)", or "" if no user is known."""
-    from bkctl.pulsar.owners import owner_of
-
-    others = [ledger_id for ledger_id in ledger_ids if ledger_id not in streams]
-    topics: set[str] = set()
-    async for group in store.ledgers.read_many(others[:_LEDGERS_READ_MAX]):
-        owners = (owner_of(each.custom_metadata) for _, each in group if isinstance(each, LedgerMetadata))
-        topics.update(owner.topic for owner in owners if owner is not None and owner.topic)
     users = [describe_streams(streams.values())] if streams else []
     if topics:
-        more = len(topics) > _TOPICS_SHOWN or len(others) > _LEDGERS_READ_MAX
+        more = len(topics) > _TOPICS_SHOWN
         names = ", ".join(sorted(topics)[:_TOPICS_SHOWN]) + (" and more" if more else "")
         users.append(f"Pulsar topic{'s' * (len(topics) > 1)} {names}")
     return f"; this affects {' and '.join(users)}" if users else ""

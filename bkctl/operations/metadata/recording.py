@@ -33,7 +33,11 @@ _operation: "ContextVar[tuple[MetadataTree, UndoScope | None] | None]" = Context
 
 
 class UndoScope:
-    """Writes the changes that are made through `tree` to one undo record, and also to `undo_file`."""
+    """Writes the changes that are made through `tree` to one undo record, and also to `undo_file`.
+
+    Attributes:
+        instance_id: The cluster's id, if the operation has just read it. Otherwise the record reads it.
+    """
 
     def __init__(
         self,
@@ -47,6 +51,7 @@ class UndoScope:
     ) -> None:
         self.tree = RecordingTree(tree, self._record)
         self.closed = False
+        self.instance_id: str | None = None
         self._cluster = uri, tree, root
         self._options = rollback_hint, command, progress
         self._files = [None] if undo_file is None else [None, undo_file]
@@ -63,7 +68,9 @@ class UndoScope:
         if not self._writers:  # most commands change nothing, and start faster without this import
             from bkctl.operations.metadata.undo_log import UndoLogWriter
 
-            self._writers = [UndoLogWriter(*self._cluster, file, *self._options) for file in self._files]
+            self._writers = [
+                UndoLogWriter(*self._cluster, file, *self._options, self.instance_id) for file in self._files
+            ]
         for writer in self._writers:
             await writer.keep(change)
 

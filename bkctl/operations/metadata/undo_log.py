@@ -126,8 +126,9 @@ class UndoLogWriter:
         rollback_hint: str | None = None,
         command: str = "BookKeeperAdmin",
         progress: ProgressCallback | None = None,
+        instance_id: str | None = None,
     ) -> None:
-        """Prepare the record. `tree` and `root` are used to read the cluster's instance id.
+        """Prepare the record. `tree` and `root` are used to read the `instance_id` unless it is given.
 
         `chosen` is a new file that receives all changes in place of the undo log, and is never pruned.
         """
@@ -136,7 +137,7 @@ class UndoLogWriter:
         self._command, self._progress = command[:_COMMAND_CHARS_MAX], progress
         self._metadata_uri = metadata_uri
         self._tree, self._root = tree, root
-        self._instance_id: str | None = None
+        self._instance_id = instance_id
         self._started_ms = self._name_ms = now_ms()
         self._part = 0
         self._directory: Path | None = None  # chosen with the first file
@@ -165,6 +166,11 @@ class UndoLogWriter:
         group.lines.append(line)
         async with self._keeping:
             if group is self._group:  # otherwise another task has synced this line with its own
+                try:
+                    await self._identify()
+                except BaseException:  # the other changes of the group try again, and get their own errors
+                    group.lines.remove(line)
+                    raise
                 self._group = _SyncGroup()
                 await self._sync(group)
         if group.error is not None:
@@ -177,10 +183,12 @@ class UndoLogWriter:
             f"{error.strerror or error}; free some space there, or set XDG_STATE_HOME"
         )
 
-    async def _sync(self, group: "_SyncGroup") -> None:
-        if self._file is None:
+    async def _identify(self) -> None:
+        if self._file is None and self._instance_id is None:
             with suppress(CorruptDataError):
                 self._instance_id = await read_instance_id(self._tree, self._root)
+
+    async def _sync(self, group: "_SyncGroup") -> None:
         try:
             await in_thread(self._append, b"".join(group.lines))
             group.error = None
@@ -196,8 +204,7 @@ class UndoLogWriter:
 
     async def keep_backup(self, file: str) -> None:
         """Record that `file` is a backup of all that the operation will delete. Raises NotRecordedError."""
-        with suppress(CorruptDataError):
-            self._instance_id = await read_instance_id(self._tree, self._root)
+        await self._identify()
         try:
             with self._writing:
                 self._begin_part({"backup": file})

@@ -57,23 +57,34 @@ def show(ledgers: LedgerArguments) -> None:
 
 
 async def _read(uri: str, ledger_ids: Sequence[LedgerId], *, with_bookies: bool) -> _Found:
+    from bkctl.runtime.tasks import together
     from bkctl.streams.owners import stream_owners
 
-    found = _Found()
-    unclosed: dict[LedgerId, LedgerMetadata] = {}
     async with metadata_store(uri) as store:
-        streams = await stream_owners(store.tree, store.root, ledger_ids)
-        async for group in store.ledgers.read_many(ledger_ids):
-            for ledger_id, metadata in group:
-                if not isinstance(metadata, LedgerMetadata):
-                    found.errors.append(metadata)
-                    continue
-                found.rows.append(with_stream(ledger_row(ledger_id, metadata), streams.get(ledger_id)))
-                if with_bookies and not metadata.closed:
-                    unclosed[ledger_id] = metadata
+        streams, (found, unclosed) = await together(
+            stream_owners(store.tree, store.root, ledger_ids), _read_ledgers(store, ledger_ids)
+        )
+        found.rows = [with_stream(row, streams.get(row["ledger_id"])) for row in found.rows]
         if with_bookies and found.rows:
             await _read_bookies(store, unclosed, found)
     return found
+
+
+async def _read_ledgers(
+    store: "MetadataStore", ledger_ids: Sequence[LedgerId]
+) -> tuple[_Found, dict[LedgerId, LedgerMetadata]]:
+    """Return the rows without their streams, and the metadata of the unclosed ledgers."""
+    found = _Found()
+    unclosed: dict[LedgerId, LedgerMetadata] = {}
+    async for group in store.ledgers.read_many(ledger_ids):
+        for ledger_id, metadata in group:
+            if not isinstance(metadata, LedgerMetadata):
+                found.errors.append(metadata)
+                continue
+            found.rows.append(ledger_row(ledger_id, metadata))
+            if not metadata.closed:
+                unclosed[ledger_id] = metadata
+    return found, unclosed
 
 
 async def _read_bookies(
