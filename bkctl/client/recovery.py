@@ -163,7 +163,7 @@ class RecoveryRun:
             store_timeout_ms=self._settings.store_patience_ms,
             crashed=self._fail,
         )
-        self._timeouts = AddTimeouts(self._settings.add_timeout_ms, machine.behind)
+        self._timeouts = AddTimeouts(self._settings.add_timeout_ms, machine.behind, self._channels)
         self._actions.start(self._check_timeouts())
         try:
             self._perform(machine.start)

@@ -168,10 +168,12 @@ class LedgerWriter:
                 self._perform,
                 settings.slow_bookie_ms,
                 settings.add_timeout_ms,
+                self._channels,
             ),
             self._actions,
             rounds,
             settings.add_timeout_ms,
+            channels=self._channels,
             perform=self._perform,
             lost=self.channel_lost,
             start_backfill=self._start_backfill,
@@ -495,6 +497,7 @@ class LedgerWriter:
         except AssertionError as error:
             self._crashed(error)
             return
+        resent_to: tuple[BookieId, ...] = ()
         for action in actions:
             match action:
                 case SendAdds():
@@ -510,7 +513,7 @@ class LedgerWriter:
                         self._counted_ensemble = ensemble
                         self._counters.ensemble_changes += 1
                     log.info("ledger %d: ensemble from entry %d: %s", self.ledger_id, first, ensemble)
-                    self._monitor.timeouts.resent_to(action.resent_to, self._loop.time())
+                    resent_to += action.resent_to
                 case ChooseReplacements():
                     self._actions.choose_replacements(action)
                     self._holds.append(
@@ -522,6 +525,8 @@ class LedgerWriter:
                     self._closed.set_result(action.error)
                 case _:
                     raise AssertionError(f"not an action of a writer: {action}")
+        if resent_to:
+            self._monitor.timeouts.resent_to(resent_to, self._loop.time())
         if self.closed:
             self._release()
 

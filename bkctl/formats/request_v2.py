@@ -49,6 +49,7 @@ MASTER_KEY_BYTES = 20
 
 HEADER = Struct(">I")
 ADD_PREFIX = Struct(">iI20s")  # frame length, header, master key; then the entry
+_ADD_IDS = Struct(f">{ADD_PREFIX.size}xqq")
 READ_REQUEST = Struct(">iIqq")  # frame length, header, ledger id, entry id
 BATCH_READ_REQUEST = Struct(">iIqqqiq")  # ... request id, count max, bytes max
 RESPONSE = Struct(">iIiqq")  # frame length, header, rc, ledger id, entry id
@@ -353,6 +354,27 @@ def frames_in(block: bytes) -> Iterator[tuple[int, int]]:
         end = start + LENGTH_BYTES + int.from_bytes(block[start : start + LENGTH_BYTES])
         yield start, end
         start = end
+
+
+def cut_adds(block: bytes | bytearray, start: int, bytes_max: int) -> tuple[int, int, int, int]:
+    """Find the add frames from `start` on that fit into `bytes_max`, but at least one.
+
+    Returns their end, the size of the largest one, and the ledger id and entry id of the last one. A frame
+    ends with the block at the latest, and its ids are -1 if it is too short to have any.
+
+    Raises:
+        ValueError: `start` is outside the block.
+    """
+    if not 0 <= start <= len(block):
+        raise ValueError("cut_adds: invalid offset")
+    last, end, largest = start, start, 0
+    while end < len(block):
+        size = min(LENGTH_BYTES + int.from_bytes(block[end : end + LENGTH_BYTES]), len(block) - end)
+        if end > start and end + size - start > bytes_max:
+            break
+        last, end, largest = end, end + size, max(largest, size)
+    ledger_id, entry_id = _ADD_IDS.unpack_from(block, last) if end - last >= _ADD_IDS.size else (-1, -1)
+    return end, largest, ledger_id, entry_id
 
 
 @loop

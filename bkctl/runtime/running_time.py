@@ -53,9 +53,20 @@ class Clock:
 
 
 class Timer:
-    """Calls `callback` once the process has run for `delay_s`."""
+    """Calls `callback` once the process has run for `delay_s`.
 
-    def __init__(self, delay_s: float, callback: Callable[[], object], step_s: float | None = None) -> None:
+    From then on, the timer is extended by one step at a time for as long as `extend` returns true.
+    """
+
+    def __init__(
+        self,
+        delay_s: float,
+        callback: Callable[[], object],
+        step_s: float | None = None,
+        *,
+        extend: Callable[[], bool] | None = None,
+    ) -> None:
+        self._extend = extend
         self._loop = asyncio.get_running_loop()
         self._step_s = step_s or step_of(delay_s)
         self._started_s = self._loop.time()  # of the current step
@@ -68,6 +79,7 @@ class Timer:
         return self._due_s
 
     def cancel(self) -> None:
+        self._extend = None  # it may refer to the timer's owner
         if self._handle is not None:
             self._handle.cancel()
             self._end_step()
@@ -85,6 +97,9 @@ class Timer:
         self._end_step()
         if self._started_s < self._due_s - _RESOLUTION_S:
             self._schedule(callback)
+        elif self._extend is not None and self._extend():
+            self._due_s = self._started_s + self._step_s
+            self._schedule(callback)
         else:
             callback()
 
@@ -92,11 +107,17 @@ class Timer:
 class Timeout:
     """An `asyncio.Timeout` whose deadline is postponed by each stall.
 
-    `progress` returns the event loop's time of the latest progress, from which the delay then counts.
+    `progress` returns the event loop's time of the latest progress, from which the delay then counts. For
+    `extend`, see `Timer`.
     """
 
-    def __init__(self, delay_s: float | None, progress: Callable[[], float] | None = None) -> None:
-        self._delay_s, self._progress = delay_s, progress
+    def __init__(
+        self,
+        delay_s: float | None,
+        progress: Callable[[], float] | None = None,
+        extend: Callable[[], bool] | None = None,
+    ) -> None:
+        self._delay_s, self._progress, self._extend = delay_s, progress, extend
         self._timeout = asyncio.timeout(None)
         self._timer: Timer | None = None
 
@@ -114,7 +135,7 @@ class Timeout:
         self._timeout.reschedule(None)
         if self._timer is not None:
             self._timer.cancel()
-        self._timer = None if delay_s is None else Timer(delay_s, self._expire)
+        self._timer = None if delay_s is None else Timer(delay_s, self._expire, extend=self._extend)
 
     def _expire(self) -> None:
         if self._progress is not None and self._delay_s is not None:
@@ -137,9 +158,9 @@ class Timeout:
         return self._timeout.__aexit__(kind, error, traceback)
 
 
-def timeout(delay_s: float | None) -> Timeout:
-    """Limit a block as `asyncio.timeout` does."""
-    return Timeout(delay_s)
+def timeout(delay_s: float | None, *, extend: Callable[[], bool] | None = None) -> Timeout:
+    """Limit a block as `asyncio.timeout` does. For `extend`, see `Timer`."""
+    return Timeout(delay_s, extend=extend)
 
 
 def timeout_at(when_s: float | None) -> Timeout:

@@ -88,7 +88,8 @@ def _send_version_3(
         link = channel._open_v3()
         link.add_ledger_ids.add(ledger_id)
         key = program.cluster.digester.master_key
-        link.send(_durable_add(link.machine.deferred_adds(ledger_id, entry_id, [body], key), flags))
+        frame = _durable_add(link.machine.deferred_adds(ledger_id, entry_id, [body], key), flags)
+        link.send(frame, (ledger_id, entry_id))
 
 
 class ByteCarrier:

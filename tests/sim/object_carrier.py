@@ -55,6 +55,13 @@ class ObjectChannel:
 
     # -- adds ----------------------------------------------------------------------------------------
 
+    is_congested = False
+
+    def are_adds_delayed(self, _submitted_s: float, _timeout_s: float) -> bool:
+        return False
+
+    is_response_delayed = are_adds_delayed
+
     def send_adds(self, ledger_id: int, block: bytes | bytearray | list[Any]) -> None:
         frames = b"".join(block) if isinstance(block, list) else bytes(block)
         self.program.check_sent(self.bookie_id, frames)

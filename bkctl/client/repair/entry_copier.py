@@ -218,7 +218,10 @@ class EntryCopier:
         router.in_flight.append(batch)
         try:
             channel.send_adds(ledger_id, _frames(master_key, [*map(bodies.__getitem__, sorted(bodies))]))
-            async with running_time.timeout(self._settings.add_timeout_ms / 1000):
+            sent_s, timeout_s = asyncio.get_running_loop().time(), self._settings.add_timeout_ms / 1000
+            async with running_time.timeout(
+                timeout_s, extend=lambda: channel.are_adds_delayed(sent_s, timeout_s)
+            ):
                 return await batch.done
         except TimeoutError:
             raise RequestTimeoutError(f"bookie {bookie_id}: timed out while storing replicas") from None

@@ -19,6 +19,7 @@ from bkctl.client.transport.append_queue import AppendQueue, settle_appends
 from bkctl.client.transport.capabilities import Capabilities, Release, Request
 from bkctl.client.transport.connection import BookieConnection, M
 from bkctl.client.transport.handshake import NO_CREDENTIALS, Credentials
+from bkctl.client.transport.progress import SharedLink
 from bkctl.client.transport.silence import SILENCE_MS_MIN
 from bkctl.errors import (
     BookieHandleNotAvailableError,
@@ -77,10 +78,12 @@ class BookieChannel:
         credentials: Credentials = NO_CREDENTIALS,
         replication: bool = False,
         silence_ms: int = SILENCE_MS_MIN,
+        link: SharedLink | None = None,
     ) -> None:
         """Create a channel. Set `replication` if its adds copy entries that another client wrote."""
         self.bookie_id = bookie_id
         self._locate = locate
+        self._link = link or SharedLink()
         self._silence_ms = silence_ms
         self._response_bytes_max = response_bytes_max
         self._connect_timeout_ms = connect_timeout_ms
@@ -130,6 +133,24 @@ class BookieChannel:
             v3.outstanding_bytes if v3 is not None else 0
         )
 
+    @property
+    def is_congested(self) -> bool:
+        """Whether adds wait for the client's link rather than for the bookie."""
+        return any(each.is_congested for each in self._connections())
+
+    def are_adds_delayed(self, submitted_s: float, timeout_s: float) -> bool:
+        """Return whether adds from `submitted_s` must not time out yet, although `timeout_s` has passed.
+
+        The time is that of the event loop after their submission. `progress` has the rule.
+        """
+        return any(
+            c.are_adds_delayed(submitted_s, timeout_s) for c in self._connections() if c.add_ledger_ids
+        )
+
+    def is_response_delayed(self, sent_s: float, timeout_s: float) -> bool:
+        """Return the same for another request. The channel's own timeouts already apply this."""
+        return any(each.is_response_delayed(sent_s, timeout_s) for each in self._connections())
+
     def send_adds(self, ledger_id: int, block: bytes | bytearray | list[Any]) -> None:
         """Send v2 add frames, given as one block or as a list of parts. The sink receives the responses.
 
@@ -161,7 +182,8 @@ class BookieChannel:
         """
         connection = self._open_v3()
         connection.add_ledger_ids.add(ledger_id)
-        connection.send(connection.machine.deferred_adds(ledger_id, first_entry_id, bodies, master_key))
+        frames = connection.machine.deferred_adds(ledger_id, first_entry_id, bodies, master_key)
+        connection.send(frames, (ledger_id, first_entry_id + len(bodies) - 1))
 
     async def read_entry(
         self, ledger_id: int, entry_id: int, *, fence_key: bytes | None = None, high_priority: bool = False
@@ -443,6 +465,7 @@ class BookieChannel:
             on_lost=self._on_connection_lost,
             credentials=self.credentials,
             silence_ms=self._silence_ms,
+            link=self._link,
         )
 
     def _on_add_response(self, event: AddsStored | AddRunsStored | AddRejected) -> None:

@@ -3,6 +3,7 @@
 Requests are queued while the connection is being established. Everything sent in one event loop iteration is
 coalesced into one write, except that large amounts are flushed early, so that the bookie processes them while
 the client packs more. One coarse timer detects all request timeouts, which exclude stalls of this process.
+No timeout expires while the client's link explains the wait; see `progress`.
 
 A timeout fails only its request. The connection is closed if the bookie stays silent for much longer, so that
 the next one looks up the bookie's address again.
@@ -17,7 +18,9 @@ from math import inf
 from operator import itemgetter
 from typing import Any, Generic, Protocol, TypeVar, cast
 
+from bkctl.client.transport.add_pacer import AddPacer
 from bkctl.client.transport.handshake import NO_CREDENTIALS, Credentials, connect
+from bkctl.client.transport.progress import PROGRESS_BYTES, Progress, SharedLink
 from bkctl.client.transport.silence import SILENCE_MS_MIN, SilenceTimer
 from bkctl.errors import (
     BookieHandleNotAvailableError,
@@ -68,6 +71,7 @@ class BookieConnection(asyncio.Protocol, Generic[M]):
         on_lost: Callable[["BookieConnection[M]", BookKeeperError], None],
         credentials: Credentials = NO_CREDENTIALS,
         silence_ms: int = SILENCE_MS_MIN,
+        link: SharedLink | None = None,
     ) -> None:
         self.machine = machine
         self.add_ledger_ids: set[int] = set()  # ledgers whose adds fail if this connection is lost
@@ -89,8 +93,14 @@ class BookieConnection(asyncio.Protocol, Generic[M]):
         self._closed = self._loop.create_future()  # done once the socket is closed
         self._unsent: list[bytes | bytearray] = []
         self._unsent_bytes = 0
-        # By request id: the callback, the deadline, and the timeout in milliseconds.
-        self._waiting: dict[int, tuple[Callable[[Any], None], float, int]] = {}
+        self._link, self._progress = link or SharedLink(), Progress()
+        self._link.connections.append(self._progress)
+        self._pacer = AddPacer(self._link, self._progress, self._send_piece)
+        self._received_bytes = 0  # since they last counted as progress
+        self._started_s = self._loop.time()
+        self._usable_s = -inf  # the end of a handshake that had to share a saturated link
+        # By request id: the callback, the deadline, the timeout in milliseconds, and when it was sent.
+        self._waiting: dict[int, tuple[Callable[[Any], None], float, int, float]] = {}
         self._take: Callable[[bytes], bool] | None = None  # see `request_immediately`
         self._timer: asyncio.TimerHandle | None = None
         self._connecting = self._loop.create_task(self._connect())
@@ -100,10 +110,38 @@ class BookieConnection(asyncio.Protocol, Generic[M]):
     def outstanding_bytes(self) -> int:
         """The number of bytes passed to `send` that the kernel has not accepted yet."""
         buffered = 0 if self._transport is None else self._transport.get_write_buffer_size()
-        return self._unsent_bytes + buffered
+        return self._pacer.held_bytes + self._unsent_bytes + buffered
 
-    def send(self, data: bytes | bytearray) -> None:
-        """Queue complete add frames. The caller must not modify `data` afterwards."""
+    @property
+    def is_congested(self) -> bool:
+        """Whether its adds wait for a saturated link, as far as the other connections show."""
+        link, progress = self._link, self._progress
+        return (
+            bool(progress.pieces) and link.is_saturated and not link.is_outpaced(progress, self._loop.time())
+        )
+
+    def is_response_delayed(self, sent_s: float, timeout_s: float) -> bool:
+        """Return whether the client's link explains why a request has had no response for `timeout_s`."""
+        now_s = self._loop.time()
+        return (
+            now_s < self._usable_s + timeout_s
+            or self._link.explains_wait(max(sent_s, self._usable_s), timeout_s, now_s)
+            or (not self.connected and self._link.explains_handshake(self._started_s, now_s))
+        )
+
+    def are_adds_delayed(self, submitted_s: float, timeout_s: float) -> bool:
+        """Return the same for the adds that were submitted by `submitted_s`, which may have been held."""
+        now_s, sent_s = self._loop.time(), self._pacer.sent_s(submitted_s)
+        if sent_s > max(submitted_s, now_s - timeout_s):
+            return True
+        is_outpaced = self.connected and self._link.is_outpaced(self._progress, now_s)
+        return not is_outpaced and self.is_response_delayed(sent_s, timeout_s)
+
+    def send(self, data: bytes | bytearray, last: tuple[int, int] | None = None) -> None:
+        """Queue add frames, as `AddPacer.submit` does. The caller must not modify them afterwards."""
+        self._pacer.submit(data, last)
+
+    def _send_piece(self, data: bytes | bytearray) -> None:
         self._silence.expect()
         self._queue(data)
 
@@ -145,7 +183,8 @@ class BookieConnection(asyncio.Protocol, Generic[M]):
             self._take = take
 
     def _expect(self, request_id: int, timeout_ms: int, callback: Callable[[Any], None]) -> None:
-        self._waiting[request_id] = callback, self._loop.time() + timeout_ms / 1000, timeout_ms
+        now_s = self._loop.time()
+        self._waiting[request_id] = callback, now_s + timeout_ms / 1000, timeout_ms, now_s
         self._silence.expect(timeout_ms)
         if self._timer is None:
             self._start_timer(timeout_ms / 1000, timeout_ms)
@@ -177,8 +216,10 @@ class BookieConnection(asyncio.Protocol, Generic[M]):
 
     async def _connect(self) -> None:
         host = ""
+        timeout_s = self._connect_timeout_ms / 1000
+        is_delayed = partial(self.is_response_delayed, self._started_s, timeout_s)
         try:
-            async with running_time.timeout(self._connect_timeout_ms / 1000):
+            async with running_time.timeout(timeout_s, extend=is_delayed):
                 target = await self._locate()
                 host = target.address.host
                 await connect(self, target, self._credentials)
@@ -208,17 +249,24 @@ class BookieConnection(asyncio.Protocol, Generic[M]):
         enable_keepalive(transport.get_extra_info("socket"), int(1.5 * self._silence_ms / 1000))
         self._silence.left_ms = inf  # the time spent connecting has its own timeout
         if self._unsent:
-            self._silence.expect(min((timeout_ms for _, _, timeout_ms in self._waiting.values()), default=0))
+            self._silence.expect(min(map(itemgetter(2), self._waiting.values()), default=0))
+        if is_saturated := self._link.is_saturated:
+            self._usable_s = self._loop.time()
+        self._pacer.connected(restarts_timeouts=is_saturated)
         self.flush()
 
     def data_received(self, data: bytes) -> None:
         self._silence.left_ms = inf
+        self._received_bytes += len(data)
+        if self._received_bytes >= PROGRESS_BYTES:
+            self._received_bytes, self._progress.moved_s = 0, self._loop.time()
         take = self._take
         if take is not None:
             self._take = None
             if self.machine.sole_read is not None and take(data):
                 self.machine.sole_read = None
-                self._waiting.clear()
+                if self._waiting:
+                    self._progress.reached_s = self._waiting.popitem()[1][3]
                 self.has_responded = True
                 return
         try:
@@ -238,9 +286,11 @@ class BookieConnection(asyncio.Protocol, Generic[M]):
             elif isinstance(event, PartialResponse):
                 waiting = self._waiting.get(event.request_id)
             else:
+                self._pacer.responded(_runs_of(event))
                 self._on_add(event)
                 continue
             if waiting is not None:
+                self._progress.reached_s = waiting[3]
                 waiting[0](event.value)
 
     def connection_lost(self, exc: Exception | None) -> None:
@@ -254,7 +304,11 @@ class BookieConnection(asyncio.Protocol, Generic[M]):
         _settle(self._closed, None)
 
     def _close_silent(self) -> None:
-        if self.connected:
+        sent = [waiting[3] for waiting in self._waiting.values()]
+        sent += [piece.sent_s for piece in self._progress.pieces]
+        if sent and self.is_response_delayed(min(sent), self._silence_ms / 1000):
+            self._silence.extend()
+        elif self.connected:
             reason = connection_errors.within(self._silence_ms)
             error = BookieHandleNotAvailableError(
                 f"bookie {self._peer}: {reason}, so the connection was closed"
@@ -290,28 +344,41 @@ class BookieConnection(asyncio.Protocol, Generic[M]):
         """Fail the requests that have timed out, and rearm the timer if others are in flight."""
         now = self._loop.time()
         if stalled_s := running_time.stalled_seconds(now - started_s, step_s):
-            for request_id, (callback, deadline, timeout_ms) in self._waiting.items():
+            for request_id, (callback, deadline, timeout_ms, sent_s) in self._waiting.items():
                 postponed = min(
                     deadline + stalled_s, now + timeout_ms / 1000
                 )  # it may be newer than the stall
-                self._waiting[request_id] = callback, postponed, timeout_ms
-        late = [request_id for request_id, (_, deadline, _) in self._waiting.items() if deadline <= now]
+                self._waiting[request_id] = callback, postponed, timeout_ms, sent_s
+        late = self._extend_or_list_late(now, step_s)
         overdue = [self._waiting.pop(request_id) for request_id in late]
         self._timer = None
         if self._waiting:
-            _, deadline, timeout_ms = min(self._waiting.values(), key=itemgetter(1))
+            _, deadline, timeout_ms, _ = min(self._waiting.values(), key=itemgetter(1))
             self._start_timer(deadline - now, timeout_ms)
         if late:  # other responses may have arrived since these requests were sent
             self._silence.expect()
-        for request_id, (callback, _, timeout_ms) in zip(late, overdue, strict=True):
+        for request_id, (callback, _, timeout_ms, _) in zip(late, overdue, strict=True):
             self.machine.forget(request_id)
             callback(RequestTimeoutError(f"bookie {self._peer}: {connection_errors.within(timeout_ms)}"))
+
+    def _extend_or_list_late(self, now_s: float, step_s: float) -> list[int]:
+        """Give another step to the expired requests that the link delays, and return the others."""
+        late = []
+        for request_id, (callback, deadline, timeout_ms, sent_s) in self._waiting.items():
+            if deadline <= now_s:
+                if self.is_response_delayed(sent_s, timeout_ms / 1000):
+                    self._waiting[request_id] = callback, now_s + step_s, timeout_ms, sent_s
+                else:
+                    late.append(request_id)
+        return late
 
     def _disconnect(self, error: BookKeeperError, *, notify: bool = True) -> None:
         if self._lost:
             return
         self._lost = True
         self._silence.stop()
+        self._pacer.close()
+        self._link.connections.remove(self._progress)
         if self._timer is not None:
             self._timer.cancel()
         if self._transport is not None:
@@ -319,8 +386,16 @@ class BookieConnection(asyncio.Protocol, Generic[M]):
         if notify:
             self._on_lost(self, error)
         waiting, self._waiting = self._waiting, {}
-        for callback, _, _ in waiting.values():
+        for callback, *_ in waiting.values():
             callback(_caused_by(error, type(error)(str(error))))  # each waiter gets its own exception object
+
+
+def _runs_of(event: AddsStored | AddRunsStored | AddRejected) -> list[tuple[int, int, int]]:
+    if isinstance(event, AddsStored):
+        return [event]
+    if isinstance(event, AddRunsStored):
+        return event.runs
+    return [(event.ledger_id, event.entry_id, event.entry_id)]
 
 
 def _caused_by(cause: Exception | None, error: BookKeeperError) -> BookKeeperError:

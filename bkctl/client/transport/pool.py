@@ -6,6 +6,7 @@ from dataclasses import replace
 from bkctl.client.transport.append_queue import AppendQueue
 from bkctl.client.transport.channel import AddSink, BookieChannel
 from bkctl.client.transport.handshake import NO_CREDENTIALS, Credentials, process_credentials
+from bkctl.client.transport.progress import SharedLink
 from bkctl.client.transport.silence import silence_limit_ms
 from bkctl.errors import ClientClosedError
 from bkctl.formats.bookie_identity import BookieTarget
@@ -32,6 +33,7 @@ class BookiePool:
         credentials: Credentials = NO_CREDENTIALS,
     ) -> None:
         self._locate = locate
+        self._link = SharedLink()
         self._silence_ms = silence_limit_ms(read_timeout_ms, add_timeout_ms)
         self._response_bytes_max = response_bytes_max
         self._connect_timeout_ms = connect_timeout_ms
@@ -66,6 +68,7 @@ class BookiePool:
                 credentials=self.credentials,
                 replication=recovery or replication,
                 silence_ms=self._silence_ms,
+                link=self._link,
             )
         return self._channels[key]
 

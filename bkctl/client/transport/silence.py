@@ -42,6 +42,11 @@ class SilenceTimer:
             if self._timer is None and self._on_silence is not None:
                 self._schedule()
 
+    def extend(self) -> None:
+        """Call `on_silence` again shortly, unless data arrives. Only `on_silence` may call this."""
+        self.left_ms = 0
+        self._schedule()
+
     def stop(self) -> None:
         """Stop the timer permanently."""
         self._on_silence = None

@@ -3,17 +3,19 @@
 Adds carry no timestamps. If the periodic check finds pending adds, the next batch becomes a *sample*, whose
 responses are polled at doubling intervals. A sample counts against a bookie if it is still unacknowledged and
 that bookie has taken several times as long as its peers. Bookies that are equally slow are therefore kept,
-and so is a slow one that no ack quorum needs.
+and so is a slow one that no ack quorum needs, or one whose adds wait for the client's own link.
 """
 
 import asyncio
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from functools import partial
 
 from bkctl.client.ensemble.actions import ActionRunner
 from bkctl.client.ensemble.bookie_watcher import BookieWatcher
+from bkctl.client.transport.channel import BookieChannel
+from bkctl.client.transport.progress import SLOW_FACTOR
 from bkctl.errors import BkctlError
 from bkctl.quorum.add_pipeline import ACCEPTING_ADDS
 from bkctl.quorum.adds import LedgerAdds
@@ -21,7 +23,6 @@ from bkctl.quorum.handover import Handover
 from bkctl.runtime import running_time
 from bkctl.types import INVALID_ENTRY_ID, BookieId, EntryId
 
-_SLOW_FACTOR = 4  # relative to the median of the other bookies
 _SCORE_MAX = 6  # a slow sample adds 1 to a bookie's score
 _FAST_CREDIT = 2  # any other sample subtracts this, so that occasional delays do not accumulate
 _PAUSE_S = 30.0  # after an attempt, because each one reads the metadata store
@@ -56,7 +57,9 @@ class SlowBookies:
         perform: Callable[..., None],
         slow_ms: int,
         add_timeout_ms: int,
+        channels: Mapping[BookieId, BookieChannel],
     ) -> None:
+        self._channels = channels
         self._adds = adds
         self._chooser = chooser
         self._actions = actions
@@ -93,7 +96,7 @@ class SlowBookies:
         elif self._suspects.isdisjoint(bookies):  # striping has bypassed them, so use the next batch
             self._sampling = adds.watched = False
         else:
-            step_s = self._slow_s / _SLOW_FACTOR
+            step_s = self._slow_s / SLOW_FACTOR
             sample = _Sample(self._loop.time(), adds.admitted, adds.last_add_pushed, bookies, step_s)
             self._actions.call_later(step_s, self._poll, sample)
 
@@ -107,10 +110,11 @@ class SlowBookies:
             return
         sample.took_s += [elapsed_s] * (len(sample.bookies) - len(waiting) - len(sample.took_s))
         median = (len(sample.bookies) - 2) // 2  # the lower one, among the peers of one bookie
-        if len(sample.took_s) > median and elapsed_s >= _SLOW_FACTOR * sample.took_s[median]:
-            self._score(sample, waiting)
+        if len(sample.took_s) > median and elapsed_s >= SLOW_FACTOR * sample.took_s[median]:
+            congested = {b for b, channel in self._channels.items() if channel.is_congested}
+            self._score(sample, [b for b in waiting if b not in congested])
         else:
-            sample.step_s = max(elapsed_s, self._slow_s / _SLOW_FACTOR)
+            sample.step_s = max(elapsed_s, self._slow_s / SLOW_FACTOR)
             self._actions.call_later(sample.step_s, self._poll, sample)
 
     def _end(self) -> None:
@@ -151,6 +155,10 @@ class SlowBookies:
             if adds.handover is not None:
                 self._watch_spare(adds.handover, INVALID_ENTRY_ID)
 
+    def _is_delayed(self, bookie_id: BookieId, submitted_s: float) -> bool:
+        channel = self._channels.get(bookie_id)
+        return channel is not None and channel.are_adds_delayed(submitted_s, self._add_timeout_s)
+
     def _watch_spare(self, handover: Handover, acked_before: EntryId) -> None:
         """Give up a spare that has failed, or that lacks an entry which was acknowledged a timeout ago."""
         adds = self._adds
@@ -158,7 +166,8 @@ class SlowBookies:
             return
         if adds.handover is handover and handover.stored_through >= acked_before:
             check = partial(self._actions.guard, self._watch_spare, handover, adds.last_acked)
-            running_time.Timer(self._add_timeout_s, check)
+            is_delayed = partial(self._is_delayed, handover.spare, self._loop.time())
+            running_time.Timer(self._add_timeout_s, check, extend=is_delayed)
         elif adds.state in ACCEPTING_ADDS:
             if adds.handover is handover:
                 adds.end_handover()

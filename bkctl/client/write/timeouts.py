@@ -5,11 +5,13 @@ All writers of a client share one timer for the checks of their bookies.
 
 import asyncio
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import partial
 from itertools import islice
+from math import inf
 
 from bkctl.client.ensemble.actions import ActionRunner
+from bkctl.client.transport.channel import BookieChannel
 from bkctl.client.write.bookie_retry import BookieRetry
 from bkctl.client.write.slow_bookies import SlowBookies
 from bkctl.errors import BookKeeperError, RequestTimeoutError
@@ -59,37 +61,61 @@ class SharedTimer:
 
 CHECKS_PER_TIMEOUT = 5  # a timeout is detected after 1.0 to 1.4 times its duration
 
+_Moment = tuple[float, float]  # the running time, and the event loop's time
+
 
 class AddTimeouts:
     """Detects bookies whose adds have timed out, without a timer per add.
 
     `behind(n)` must return the bookies that have not responded to all of the first n adds. The caller passes
-    in the time, in seconds on a monotonic clock.
+    in the event loop's time. Adds do not time out while their channel in `channels` reports them as delayed.
     """
 
-    def __init__(self, timeout_ms: int, behind: Callable[[int], list[BookieId]]) -> None:
+    def __init__(
+        self,
+        timeout_ms: int,
+        behind: Callable[[int], list[BookieId]],
+        channels: Mapping[BookieId, BookieChannel],
+    ) -> None:
         self._timeout_s = timeout_ms / 1000
         self.interval_s = self._timeout_s / CHECKS_PER_TIMEOUT
         self._clock = running_time.Clock(self.interval_s)
         self._behind = behind
-        self._samples: deque[tuple[float, int]] = deque()  # (time, number of adds sent by then)
-        self._resent: dict[BookieId, float] = {}  # when all pending adds were last sent to a bookie
+        self._channels = channels
+        self._samples: deque[tuple[_Moment, int]] = deque()  # with the number of adds submitted by then
+        self._resent: dict[BookieId, _Moment] = {}  # when all pending adds were last sent to a bookie
+        self._delayed_s: dict[BookieId, float] = {}  # the running time of the last such report
 
     def resent_to(self, bookie_ids: Iterable[BookieId], now: float) -> None:
         """Restart the timeout of bookies to which all pending adds were just sent."""
-        self._resent.update(dict.fromkeys(bookie_ids, self._clock.read(now)))
+        self._resent.update(dict.fromkeys(bookie_ids, (self._clock.read(now), now)))
 
     def check(self, admitted: int, now: float) -> list[BookieId]:
         """Return the bookies that timed out. Call this every `interval_s` with the number of adds sent."""
-        now = self._clock.read(now)
-        self._samples.append((now, admitted))
-        due = now - self._timeout_s
-        while len(self._samples) > 1 and self._samples[1][0] <= due:
-            self._samples.popleft()
-        sent_at, sent = self._samples[0]
-        if sent_at > due:
-            return []
-        return [b for b in self._behind(sent) if self._resent.get(b, sent_at) <= due]
+        running_s, samples = self._clock.read(now), self._samples
+        if not samples or samples[-1][1] != admitted:
+            samples.append(((running_s, now), admitted))
+        due_s = running_s - self._timeout_s
+        while len(samples) > 1 and samples[1][0][0] <= due_s and not self._behind(samples[0][1]):
+            samples.popleft()
+        oldest: dict[BookieId, _Moment] = {}
+        for moment, count in samples:
+            if moment[0] > due_s:
+                break
+            for bookie_id in self._behind(count):
+                oldest.setdefault(bookie_id, max(moment, self._resent.get(bookie_id, moment)))
+        return [
+            bookie_id
+            for bookie_id, (since_s, submitted_s) in oldest.items()
+            if since_s <= due_s and not self._is_delayed(bookie_id, submitted_s, running_s)
+        ]
+
+    def _is_delayed(self, bookie_id: BookieId, submitted_s: float, running_s: float) -> bool:
+        channel = self._channels.get(bookie_id)
+        if channel is not None and channel.are_adds_delayed(submitted_s, self._timeout_s):
+            self._delayed_s[bookie_id] = running_s
+        # The previous report still holds after a stall of this process, because responses may be unread.
+        return running_s - self._delayed_s.get(bookie_id, -inf) < self.interval_s / 2
 
 
 class QuorumTimeout:
@@ -129,11 +155,12 @@ class BookieMonitor:
         rounds: SharedTimer,
         timeout_ms: int,
         *,
+        channels: Mapping[BookieId, BookieChannel],
         perform: Callable[..., None],
         lost: Callable[[BookieId, BookKeeperError], None],
         start_backfill: Callable[[], None],
     ) -> None:
-        self.timeouts = AddTimeouts(timeout_ms, adds.behind)
+        self.timeouts = AddTimeouts(timeout_ms, adds.behind, channels)
         self._adds = adds
         self._retry = absent
         self._slow = slow

@@ -105,6 +105,13 @@ class FakeChannel:
     def outstanding_bytes(self) -> int:
         return self._bookie.unread
 
+    is_congested = False
+
+    def are_adds_delayed(self, _submitted_s: float, _timeout_s: float) -> bool:
+        return False
+
+    is_response_delayed = are_adds_delayed
+
     def send_adds(self, ledger_id: int, block: bytes) -> None:
         flags = [int.from_bytes(block[start + 6 : start + 8]) for start, _ in frames_in(block)]
         adds = [(f, *entry) for f, entry in zip(flags, entries_in(block), strict=True)]

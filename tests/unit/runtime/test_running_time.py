@@ -47,7 +47,7 @@ async def silence():
 
 
 async def add():
-    timeouts = AddTimeouts(LIMIT_MS, lambda _admitted: ["b1"])
+    timeouts = AddTimeouts(LIMIT_MS, lambda _admitted: ["b1"], {})
     while not timeouts.check(1, now_s()):
         await asyncio.sleep(timeouts.interval_s)
 
