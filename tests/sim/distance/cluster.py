@@ -1,4 +1,4 @@
-"""A simulated cluster with a given number of everything that commands list, and a way to run commands on it."""
+"""A simulated cluster with a given number of everything that commands list."""
 
 import asyncio
 import io

@@ -7,6 +7,7 @@ from contextvars import Context, ContextVar
 
 from bkctl.metadata.api import Node
 from bkctl.metadata.drivers.memory import MemoryTree
+from bkctl.runtime.tasks import together
 from tests.support.simulated_loop import SimulatedLoop
 
 ROUND_TRIP_S = 0.05
@@ -61,7 +62,7 @@ current_link = ContextVar("current_link", default=None)
 def _delayed(name):
     async def call(self, *arguments, **options):
         path = "" if not arguments else arguments[0][0].path if name == "multi" else arguments[0]
-        async with self.link.request(f"{name} {path}"):
+        async with self.request(f"{name} {path}"):
             self.link.sessions += name == "open"
             if name == "get":
                 self.count_scans([path])
@@ -80,10 +81,24 @@ class DistantTree(MemoryTree):
     open, get, exists, children = map(_delayed, ("open", "get", "exists", "children"))
     create, set, delete, multi, sync = map(_delayed, ("create", "set", "delete", "multi", "sync"))
 
+    @asynccontextmanager
+    async def request(self, what):
+        clock = asyncio.get_running_loop().time
+        sent_s = clock()
+        try:
+            async with self.link.request(what):
+                yield
+        finally:
+            if not asyncio.current_task().cancelling():
+                self.pace.record_response(clock() - sent_s)
+
+    async def in_order(self, *reads):
+        return list(await together(*(read() for read in reads)))
+
     async def get_many(self, paths):
         if not paths:
             return []
-        async with self.link.request(f"get_many {paths[0]}"):
+        async with self.request(f"get_many {paths[0]}"):
             await self._request()
             self.count_scans(paths)
             return [node and Node(node.data, node.stat()) for node in map(self._store.find, paths)]
