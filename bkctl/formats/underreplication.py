@@ -25,6 +25,7 @@ class Check(enum.StrEnum):
 
 
 _LEDGER_NODE = re.compile(r"urL([0-9]{10,19})")
+_ID_DIGITS = re.compile(r"[0-9a-f]{4}")
 _VOTE_NODE = re.compile(r"V_(-?[0-9]{10})")
 _DELAY = re.compile(r"[0-9]{1,9}")
 
@@ -76,6 +77,18 @@ def ledger_path(root: str, ledger_id: LedgerId) -> str:
     digits = f"{ledger_id:016x}"
     groups = "/".join(digits[i : i + 4] for i in range(0, 16, 4))
     return f"{root}/underreplication/ledgers/{groups}/{_node_name(ledger_id)}"
+
+
+def ledger_ids_below(group: str, names: Iterable[str]) -> list[LedgerId]:
+    """Return the ledgers whose markers belong below the children `names` of a node of the third level.
+
+    The ids ascend. Names that no client would create are ignored.
+    """
+    prefix = group.split("/")[-3:]
+    if not all(map(_ID_DIGITS.fullmatch, prefix)):
+        return []
+    first = int("".join(prefix), 16) << 16
+    return sorted([LedgerId(first + int(name, 16)) for name in filter(_ID_DIGITS.fullmatch, names)])
 
 
 def lock_path(root: str, ledger_id: LedgerId) -> str:

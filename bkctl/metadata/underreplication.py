@@ -9,22 +9,24 @@ Source: upstream ZkLedgerUnderreplicationManager, ZkLedgerAuditorManager; Pulsar
 import asyncio
 import enum
 import json
-from collections.abc import AsyncIterator, Callable, Collection, Sequence
-from contextlib import suppress
+from collections.abc import AsyncGenerator, AsyncIterable, Callable, Collection, Sequence
+from contextlib import aclosing, suppress
 from typing import NamedTuple
 
 from bkctl.errors import BadVersionError, CorruptDataError, NodeExistsError, NoNodeError, NotEmptyError
 from bkctl.formats import underreplication as fmt
 from bkctl.formats.bounded_json import parse_json
 from bkctl.formats.underreplication import Check, UnderreplicatedLedger
-from bkctl.metadata.api import ANY_VERSION, CreateOp, DeleteOp, MetadataTree, Stat, Watcher
-from bkctl.metadata.watcher import WatchTasks, event_watcher, watch_until
+from bkctl.metadata.api import ANY_VERSION, CreateOp, DeleteOp, MetadataTree, Node, Stat, Watcher
+from bkctl.metadata.scan import list_children, read_nodes, scan_children, scan_keys, scan_nodes
+from bkctl.metadata.watcher import WatchTasks, event_watcher, watch_until, watching
 from bkctl.runtime.batches import batched
-from bkctl.runtime.tasks import map_concurrently
+from bkctl.runtime.tasks import together
 from bkctl.types import BookieId, LedgerId, Versioned
 
 _DEPTH = 4  # levels of hexadecimal path components above a marker
-_READS_AT_ONCE = 128
+_IDS_PER_BATCH = 1_000
+_UNCOUNTED_GROUPS = 2
 
 ScannedMarker = tuple[LedgerId, UnderreplicatedLedger | CorruptDataError]
 """A marked ledger with its marker, or with an error that names the ledger if the marker is corrupt."""
@@ -76,9 +78,16 @@ class Underreplication:
 
         Raises CorruptDataError for another layout.
         """
-        for name, data in (("LAYOUT", fmt.LAYOUT), ("ledgers", b""), ("locks", b"")):
-            await self._tree.create_if_missing(f"{self._base}/{name}", data)
-        fmt.check_layout((await self._tree.get(f"{self._base}/LAYOUT")).data)
+        wanted = {
+            f"{self._base}/LAYOUT": fmt.LAYOUT,
+            f"{self._base}/ledgers": b"",
+            f"{self._base}/locks": b"",
+        }
+        nodes = await self._tree.get_many([*wanted])
+        for (path, data), node in zip(wanted.items(), nodes, strict=True):
+            if node is None:
+                await self._tree.create_if_missing(path, data)
+        fmt.check_layout((nodes[0] or await self._tree.get(f"{self._base}/LAYOUT")).data)
 
     async def close(self) -> None:
         """Cancel all watches."""
@@ -86,54 +95,94 @@ class Underreplication:
 
     # -- markers ---------------------------------------------------------------------------------
 
-    async def list_marked(self) -> AsyncIterator[list[LedgerId]]:
-        """Yield the ids of all under-replicated ledgers in ascending batches."""
+    async def list_marked(self) -> AsyncGenerator[list[LedgerId]]:
+        """Yield the ids of all under-replicated ledgers in ascending, non-empty batches."""
         if self._tree.is_flat:
-            marked = await self._marked_in_flat_store()
-            for batch in batched(marked, _READS_AT_ONCE):
+            for batch in batched(await self._marked_in_flat_store(), _IDS_PER_BATCH):
                 yield batch
             return
-        async for ledger_ids in self._marked_below(f"{self._base}/ledgers", 0):
-            yield ledger_ids
+        async with aclosing(self._marker_nodes()) as batches:
+            async for nodes in batches:
+                yield [*nodes]
 
-    async def scan_markers(self, *, missing: str | None = None) -> AsyncIterator[ScannedMarker]:
+    async def scan_markers(self, *, missing: str | None = None) -> AsyncGenerator[ScannedMarker]:
         """Yield all markers in the order of their ledger ids. They are read in batches.
 
         With `missing`, markers that do not name this bookie are omitted. A corrupt marker may name any
         bookie, so its error is always yielded.
         """
-        async for ledger_ids in self.list_marked():
-            for each in await self.read_markers(ledger_ids, missing=missing):
-                yield each
+        async with aclosing(self._marker_nodes()) as batches:
+            async for nodes in batches:
+                for ledger_id, node in nodes.items():
+                    if marker := _scanned(ledger_id, node, missing):
+                        yield marker
+                await asyncio.sleep(0)
 
     async def read_markers(
         self, ledger_ids: Sequence[LedgerId], *, missing: str | None = None
     ) -> list[ScannedMarker]:
         """Read the markers of these ledgers as `scan_markers` does. Unmarked ledgers are omitted."""
+        return [
+            marker
+            async for nodes in self._nodes_of(ledger_ids)
+            for ledger_id, node in nodes.items()
+            if (marker := _scanned(ledger_id, node, missing))
+        ]
 
-        async def read(ledger_id: LedgerId) -> ScannedMarker | None:
-            try:
-                marker = await self.read_marker(ledger_id)
-            except CorruptDataError as error:
-                return ledger_id, CorruptDataError(
-                    f"the marker of ledger {ledger_id} cannot be read: {error}"
-                )
-            if marker is None or (missing is not None and missing not in marker.replicas):
-                return None
-            return ledger_id, marker
-
-        return list(filter(None, await map_concurrently(read, ledger_ids, _READS_AT_ONCE)))
+    async def marked_among(self, ledger_ids: Sequence[LedgerId]) -> set[LedgerId]:
+        """Return those of the ledgers that have a marker."""
+        return {ledger_id async for nodes in self._nodes_of(ledger_ids) for ledger_id in nodes}
 
     async def missing_bookies(self, ledger_ids: Sequence[LedgerId]) -> dict[LedgerId, list[BookieId]]:
         """Return the bookies in the intact markers of these ledgers, in few round trips."""
-        found = {}
-        for batch in batched(ledger_ids, _READS_AT_ONCE):
-            nodes = await self._tree.get_many([fmt.ledger_path(self._root, each) for each in batch])
-            for ledger_id, node in zip(batch, nodes, strict=True):
-                if node is not None:
-                    with suppress(CorruptDataError):
-                        found[ledger_id] = [*map(BookieId, fmt.decode_ledger(node.data).replicas)]
-        return found
+        return {
+            ledger_id: [*map(BookieId, marker.replicas)]
+            for ledger_id, marker in await self.read_markers(ledger_ids)
+            if not isinstance(marker, CorruptDataError)
+        }
+
+    async def _marker_nodes(self) -> AsyncGenerator[dict[LedgerId, Node]]:
+        async with (
+            aclosing(self._candidates()) as candidates,
+            aclosing(self._nodes_of(candidates)) as batches,
+        ):
+            async for nodes in batches:
+                yield nodes
+
+    async def _nodes_of(
+        self, ledger_ids: Sequence[LedgerId] | AsyncIterable[Sequence[LedgerId]]
+    ) -> AsyncGenerator[dict[LedgerId, Node]]:
+        """Yield the markers that exist, in non-empty batches."""
+
+        def paths_of(batch: Sequence[LedgerId]) -> list[str]:
+            return [fmt.ledger_path(self._root, each) for each in batch]
+
+        async with aclosing(scan_keys(self._tree, ledger_ids, paths_of)) as batches:
+            async for batch in batches:
+                if nodes := {ledger_id: node for ledger_id, node in batch if node is not None}:
+                    yield nodes
+
+    async def _candidates(self) -> AsyncGenerator[list[LedgerId]]:
+        """Yield the ledgers that may be marked. The parent of a marker reveals its id, but may be empty."""
+        if self._tree.is_flat:
+            yield await self._marked_in_flat_store()
+            return
+        ledger_ids: list[LedgerId] = []
+        counts = dict.fromkeys(await self._groups(), 0)
+        if len(counts) > _UNCOUNTED_GROUPS:  # the listing of a full group has half a megabyte
+            nodes = zip(counts, await read_nodes(self._tree, counts), strict=True)
+            counts = {path: node.stat.child_count for path, node in nodes if node is not None}
+        async with aclosing(scan_children(self._tree, counts, counts.__getitem__)) as listings:
+            async for listing in listings:
+                ledger_ids += fmt.ledger_ids_below(listing.path, listing.names)
+                if len(ledger_ids) >= _IDS_PER_BATCH:
+                    yield ledger_ids
+                    ledger_ids = []
+        yield ledger_ids
+
+    async def _groups(self) -> list[str]:
+        """Return the nodes that each cover 65,536 ledger ids, in ascending order."""
+        return sorted(await self._tree.descendants(f"{self._base}/ledgers", _DEPTH - 1))
 
     async def _marked_in_flat_store(self) -> list[LedgerId]:
         """List the markers by their level, because their parents may be missing and are not pruned."""
@@ -146,6 +195,18 @@ class Underreplication:
             return bool(await self._marked_in_flat_store())
         return bool(await self._tree.child_names(f"{self._base}/ledgers"))
 
+    async def marker_counts(self) -> AsyncGenerator[int]:
+        """Yield numbers whose sum estimates the number of markers, without listing or reading them.
+
+        An empty parent that an old marker has left is counted too.
+        """
+        if self._tree.is_flat:
+            yield len(await self._marked_in_flat_store())
+            return
+        async with aclosing(scan_nodes(self._tree, await self._groups())) as batches:
+            async for batch in batches:
+                yield sum(node.stat.child_count for _, node in batch if node is not None)
+
     async def count_marked(self, lists_max: int) -> tuple[int, bool]:
         """Estimate the number of markers, and return whether the count is complete.
 
@@ -156,15 +217,12 @@ class Underreplication:
             return len(await self._marked_in_flat_store()), True
         parents, left = [f"{self._base}/ledgers"], lists_max
         for _ in range(_DEPTH - 1):
-            found = [
-                f"{parent}/{name}"
-                for parent in parents[:left]
-                for name in await self._tree.child_names(parent)
-            ]
+            listed = zip(parents, await list_children(self._tree, parents[:left]), strict=False)
+            found = [f"{parent}/{name}" for parent, names in listed for name in names]
             if len(parents) > left:
                 return len(found), False
             parents, left = found, left - len(parents)
-        counts = [len(await self._tree.child_names(parent)) for parent in parents[:left]]
+        counts = [node.stat.child_count for node in await read_nodes(self._tree, parents[:left]) if node]
         return sum(counts), len(parents) <= left
 
     async def read_marker(self, ledger_id: LedgerId) -> UnderreplicatedLedger | None:
@@ -225,19 +283,6 @@ class Underreplication:
             pass
         return True
 
-    async def _marked_below(self, path: str, depth: int) -> AsyncIterator[list[LedgerId]]:
-        names = sorted(await self._tree.child_names(path))
-        if depth == _DEPTH - 1:  # each of these nodes holds one marker
-            for batch in batched(names, _READS_AT_ONCE):
-                parents = [f"{path}/{name}" for name in batch]
-                found = await asyncio.gather(*map(self._tree.child_names, parents))
-                if ledger_ids := _ledger_ids([name for each in found for name in each]):
-                    yield ledger_ids
-            return
-        for name in names:
-            async for ledger_ids in self._marked_below(f"{path}/{name}", depth + 1):
-                yield ledger_ids
-
     # -- locks -----------------------------------------------------------------------------------
 
     async def locked(self) -> set[LedgerId]:
@@ -252,8 +297,7 @@ class Underreplication:
     async def locks(self) -> list[ReplicationLock]:
         """Return all replication locks with their holders."""
         ledger_ids = sorted(await self.locked())
-        paths = (fmt.lock_path(self._root, ledger_id) for ledger_id in ledger_ids)
-        nodes = await map_concurrently(self._tree.get_if_exists, paths, _READS_AT_ONCE)
+        nodes = await read_nodes(self._tree, [fmt.lock_path(self._root, each) for each in ledger_ids])
         return [
             ReplicationLock(ledger_id, _name(node.data), node.stat.ctime_ms, node.stat.owner)
             for ledger_id, node in zip(ledger_ids, nodes, strict=True)
@@ -297,13 +341,15 @@ class Underreplication:
         """
         # The leader node takes precedence, because the first vote may belong to a bkctl process that is
         # waiting for that node.
-        leader = await self._tree.get_if_exists(f"{self._base}/leader")
+        path = f"{self._base}/auditorelection"
+        reading = self._tree.get_if_exists(f"{self._base}/leader")
+        if self._tree.is_flat:
+            leader, votes = await reading, list[str]()
+        else:
+            leader, votes = await together(reading, self._tree.child_names(path))
         if leader is not None and (name := _text(leader.data)) is not None:
             return name, leader.stat.ctime_ms
-        if self._tree.is_flat:
-            return None
-        path = f"{self._base}/auditorelection"
-        for vote in fmt.vote_order(await self._tree.child_names(path)):
+        for vote in fmt.vote_order(votes):
             node = await self._tree.get_if_exists(f"{path}/{vote}")
             if node is not None:
                 return _name(node.data), node.stat.ctime_ms
@@ -315,10 +361,11 @@ class Underreplication:
         Those of Pulsar's driver do not vote.
         """
         path = f"{self._base}/auditorelection"
-        votes = fmt.vote_order(await self._tree.child_names(path))
-        read = await asyncio.gather(*(self._tree.get_if_exists(f"{path}/{vote}") for vote in votes))
+        names, leader = await together(
+            self._tree.child_names(path), self._tree.exists(f"{self._base}/leader")
+        )
+        read = await read_nodes(self._tree, [f"{path}/{vote}" for vote in fmt.vote_order(names)])
         nodes = [node for node in read if node is not None]
-        leader = await self._tree.exists(f"{self._base}/leader")
         first = leader or (nodes[0].stat if nodes and not self._tree.is_flat else None)
         return [
             AutorecoveryProcess(
@@ -366,10 +413,11 @@ class Underreplication:
     async def _own_vote(self, votes: str) -> tuple[str | None, str | None]:
         """Return the paths of this session's first vote and of the vote before it."""
         before = None
-        for name in fmt.vote_order(await self._tree.child_names(votes)):
-            if await self._is_own(f"{votes}/{name}"):
-                return f"{votes}/{name}", before
-            before = f"{votes}/{name}"
+        paths = [f"{votes}/{name}" for name in fmt.vote_order(await self._tree.child_names(votes))]
+        for path, node in zip(paths, await read_nodes(self._tree, paths), strict=True):
+            if node is not None and node.stat.owner == self._tree.session_id:
+                return path, before
+            before = path
         return None, before
 
     async def _is_own(self, path: str, watcher: Watcher | None = None) -> bool:
@@ -382,11 +430,20 @@ class Underreplication:
         If not, unmarked ledgers may be under-replicated.
         """
         names = await self._tree.child_names(self._base)
-        return not {"auditorelection", "leader"}.isdisjoint(names) or await self.any_marked()
+        has_election = not {"auditorelection", "leader"}.isdisjoint(names)
+        return has_election or ((self._tree.is_flat or "ledgers" in names) and await self.any_marked())
 
     async def disabled_stat(self) -> Stat | None:
         """Return the `Stat` of the node that disables re-replication, or None if there is no such node."""
         return await self._tree.exists(f"{self._base}/disable")
+
+    async def wait_until_enabled(self) -> None:
+        """Return as soon as re-replication is enabled."""
+        while await self.disabled_stat() is not None:
+            changed = asyncio.Event()
+            with watching(self._tree, changed) as watcher:
+                if await self._tree.exists(f"{self._base}/disable", watcher) is not None:
+                    await changed.wait()
 
     async def set_enabled(self, *, on: bool) -> None:
         """Enable or disable re-replication for all workers. Idempotent."""
@@ -484,6 +541,14 @@ class Underreplication:
         path, data = f"{self._base}/{check}", fmt.encode_check_time(now_ms)
         if not await self._tree.create_if_missing(path, data):
             await self._tree.set(path, data, ANY_VERSION)
+
+
+def _scanned(ledger_id: LedgerId, node: Node, missing: str | None) -> ScannedMarker | None:
+    try:
+        marker = fmt.decode_ledger(node.data)
+    except CorruptDataError as error:
+        return ledger_id, CorruptDataError(f"the marker of ledger {ledger_id} cannot be read: {error}")
+    return (ledger_id, marker) if missing is None or missing in marker.replicas else None
 
 
 def _ledger_ids(names: list[str]) -> list[LedgerId]:

@@ -33,7 +33,6 @@ _ALLOWED = {
     # Each batch is output, and nothing is in flight while its consumer runs or abandons the generator.
     "cli/commands/log/app.py _list: batches",
     "cli/commands/metadata/browse.py _below: batches",
-    "metadata/underreplication.py _marked_below: batches",
     "operations/bookies/verify.py check_replication: batches",
     "pulsar/catalogue.py all_schemas: batches",
     "pulsar/catalogue.py topics: batches",

@@ -38,7 +38,6 @@ from bkctl.types import BookieId, LedgerId
 _LEDGERS_AT_ONCE = 16
 _PAUSE_FACTOR, _PAUSE_S_MAX = 3, 10.0  # relative to the duration of a batch
 _LAG_S = 10.0  # how far a slow bookie may lag before its writer replaces it
-_OFF_S = 1.0  # the polling interval while autorecovery is disabled
 
 log = logging.getLogger(__name__)
 
@@ -111,8 +110,7 @@ class AllLedgersCheck:
 
     async def _check(self, ledger_ids: list[LedgerId]) -> list[LedgerId]:
         """Mark the ledgers that lack entries, and then pause. Return those that could not be checked."""
-        while await self._underreplication.disabled_stat() is not None:
-            await asyncio.sleep(_OFF_S)
+        await self._underreplication.wait_until_enabled()
         began_s, registered = asyncio.get_running_loop().time(), await self._bookie_check.registered()
         checked_ms = now_ms()
         lacking = await asyncio.gather(*(self._lacking(i, registered, checked_ms) for i in ledger_ids))

@@ -53,8 +53,11 @@ class CheckSchedule:
             wanted = [check for check in checks if self.intervals_s.get(check, 0) > 0]
             times = {check: await self._underreplication.last_check_ms(check) for check in wanted}
             wait_s = min((self._wait_s(*each) for each in times.items()), default=_POLL_S)
-            if wait_s > 0 or await self._underreplication.disabled_stat() is not None:
+            if wait_s > 0:
                 await asyncio.sleep(min(max(wait_s, 1), _POLL_S))
+                continue
+            if await self._underreplication.disabled_stat() is not None:
+                await self._underreplication.wait_until_enabled()
                 continue
             done = False
             try:

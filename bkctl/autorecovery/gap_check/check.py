@@ -89,12 +89,11 @@ class GapCheck:
         backlog = Backlog(self._store, self._nodes)
         await backlog.load()
         while True:
-            is_enabled = await self._store.underreplication.disabled_stat() is None
-            if is_enabled:
-                await backlog.discover()
-                await self._round(backlog)
-                await backlog.save()
-            if not (is_enabled and backlog.has_new):
+            await self._store.underreplication.wait_until_enabled()
+            await backlog.discover()
+            await self._round(backlog)
+            await backlog.save()
+            if not backlog.has_new:
                 await asyncio.sleep(_PAUSE_S)
 
     async def _round(self, backlog: Backlog) -> None:
