@@ -3,11 +3,13 @@
 Source: upstream ZKRegistrationManager, AdminCommand.
 """
 
+from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
 from bkctl.errors import CorruptDataError
 from bkctl.metadata.api import ANY_VERSION, MetadataTree
 from bkctl.metadata.bookie_nodes import list_bookies
+from bkctl.metadata.scan import read_nodes
 from bkctl.types import BookieId, Versioned
 
 if TYPE_CHECKING:  # commands that only list cookies need not import the format
@@ -43,6 +45,12 @@ class CookieManager:
         if node is None:
             return None
         return Versioned(node.data, node.stat.version)
+
+    async def read_many(self, bookie_ids: Iterable[BookieId]) -> dict[BookieId, Versioned[bytes]]:
+        """Return the stored bytes of the cookies that exist."""
+        wanted = [*bookie_ids]
+        nodes = zip(wanted, await read_nodes(self._tree, map(self._path, wanted)), strict=True)
+        return {each: Versioned(node.data, node.stat.version) for each, node in nodes if node is not None}
 
     async def create(self, bookie_id: BookieId, cookie: "Cookie") -> None:
         """Store a new cookie. Raises NodeExistsError."""

@@ -14,6 +14,7 @@ import json
 import logging
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
+from functools import partial
 from weakref import WeakSet
 
 from bkctl.errors import (
@@ -27,10 +28,9 @@ from bkctl.formats.bounded_json import parse_json
 from bkctl.formats.ledger_identity import is_same
 from bkctl.metadata.api import ANY_VERSION, MetadataTree, Node, SessionState
 from bkctl.metadata.generations import timeline_path
-from bkctl.runtime.batches import batched
+from bkctl.metadata.scan import read_nodes
 from bkctl.types import BookieId, LedgerId
 
-_READS_AT_ONCE = 500
 _EMPTY = "/empty/"
 _COPIES_MAX = 200  # that are recorded for one ledger
 
@@ -90,8 +90,8 @@ class SpaceClaims:
     async def of_others(self) -> dict[str, dict[str, int]]:
         """Return the claims of each other owner, including all that were published before the call."""
         with _unless_refused(self._tree):
-            await self._tree.sync(self._base)
-            names = [name for name in await self._tree.child_names(self._base) if name != self.name]
+            listed = await self._tree.after_sync(self._base, partial(self._tree.child_names, self._base))
+            names = [name for name in listed if name != self.name]
             return await _read_all(self._tree, self._base, names)
         return {}
 
@@ -229,12 +229,10 @@ def _target(key: str) -> BookieId:
 
 
 async def _read_all(tree: MetadataTree, parent: str, names: list[str]) -> dict[str, dict[str, int]]:
-    found: dict[str, dict[str, int]] = {}
     with _unless_refused(tree):
-        for batch in batched(names, _READS_AT_ONCE):
-            nodes = await tree.get_many([f"{parent}/{name}" for name in batch])
-            found.update(zip(batch, map(_decode, nodes), strict=True))
-    return found
+        nodes = await read_nodes(tree, [f"{parent}/{name}" for name in names])
+        return dict(zip(names, map(_decode, nodes), strict=True))
+    return {}
 
 
 def _decode(node: Node | None) -> dict[str, int]:

@@ -15,8 +15,8 @@ from bkctl.types import BookieId
 
 async def first_decommissioned(store: MetadataStore, bookie_ids: Iterable[BookieId]) -> BookieId | None:
     """Return a bookie that has no cookie and is not writable, or None. Raises MetadataStoreError."""
-    for bookie_id in bookie_ids:
-        has_cookie = await store.cookies.read_bytes(bookie_id) is not None
-        if not has_cookie and bookie_id not in await store.registration.writable():
-            return bookie_id
-    return None
+    wanted = [*bookie_ids]
+    cookies = await store.cookies.read_many(wanted)
+    without_cookie = [bookie_id for bookie_id in wanted if bookie_id not in cookies]
+    writable = await store.registration.writable() if without_cookie else []
+    return next((bookie_id for bookie_id in without_cookie if bookie_id not in writable), None)

@@ -25,6 +25,7 @@ The nodes are below `timeline`, so backups omit them and undo does not revert th
 import asyncio
 from collections.abc import Callable, Collection
 from contextlib import suppress
+from functools import partial
 
 from bkctl.errors import (
     BadVersionError,
@@ -42,6 +43,7 @@ from bkctl.metadata.api import ANY_VERSION, CreateOp, MetadataTree, Node, Op, Se
 from bkctl.metadata.flat_store import apply_in_order
 from bkctl.metadata.generations import timeline_path
 from bkctl.metadata.watcher import WatchTasks
+from bkctl.runtime.tasks import together
 from bkctl.runtime.timestamps import now_ms
 from bkctl.types import BookieId
 
@@ -70,6 +72,7 @@ class MaintenanceManager:
         self._delay_path = delay_path(root)
         self._watches = WatchTasks(tree)
         self._clock: tuple[int, float] | None = None  # the store's time, and the loop's when it was read
+        self._reading_clock = asyncio.Lock()  # concurrent copies share a reading
 
     async def close(self) -> None:
         """Cancel all watches."""
@@ -101,9 +104,15 @@ class MaintenanceManager:
 
     async def snapshot(self) -> tuple[dict[BookieId, Reservation], int]:
         """Return the active reservations, and the epoch for `update`. Raises CorruptDataError."""
-        await self._tree.sync(self._timeline)
-        state = self._decoded(node := await self._tree.get_if_exists(self._path))
+        state = self._decoded(node := await self._read_current())
         return await self._active(state), _epoch(state, node)
+
+    async def _read_current(self) -> Node | None:
+        return await self._tree.after_sync(self._timeline, partial(self._tree.get_if_exists, self._path))
+
+    async def _read_with_delay(self) -> tuple[Node | None, Node | None]:
+        """Read the state and then the delay. An older delay would be mistaken for an operator's."""
+        return await self._read_current(), await self._tree.get_if_exists(self._delay_path)
 
     async def _active(self, state: MaintenanceState) -> dict[BookieId, Reservation]:
         return state.active(await self.now_ms()) if state.reservations else {}
@@ -111,12 +120,13 @@ class MaintenanceManager:
     async def now_ms(self) -> int:
         """Return the time on the store's clock, or on this host's if the session may not write."""
         loop = asyncio.get_running_loop()
-        if self._clock is not None and (age_s := loop.time() - self._clock[1]) < _CLOCK_VALID_S:
-            return self._clock[0] + int(age_s * 1000)
-        try:
-            return await self._read_clock()
-        except (MetadataAccessError, MetadataMigrationError):
-            return now_ms()
+        async with self._reading_clock:
+            if self._clock is not None and (age_s := loop.time() - self._clock[1]) < _CLOCK_VALID_S:
+                return self._clock[0] + int(age_s * 1000)
+            try:
+                return await self._read_clock()
+            except (MetadataAccessError, MetadataMigrationError):
+                return now_ms()
 
     async def _read_clock(self) -> int:
         path = await self._tree.create(
@@ -135,10 +145,9 @@ class MaintenanceManager:
         one, CorruptDataError, and the errors of `change`.
         """
         while True:
-            await self._tree.sync(self._timeline)
-            node = await self._tree.get_if_exists(self._path)
-            delay = await self._tree.get_if_exists(self._delay_path)
-            old, now_ms = self._decoded(node), await self._read_clock()
+            # The clock comes first, so that a failed read does not interrupt the deletion of its node.
+            now_ms, (node, delay) = await together(self._read_clock(), self._read_with_delay())
+            old = self._decoded(node)
             reservations = tuple(sorted(change(old.active(now_ms), now_ms)))
             raised, ops = self._adjust_delay(old, reservations, delay, now_ms)
             if (reservations, raised) == (old.reservations, old.delay) and not ops:

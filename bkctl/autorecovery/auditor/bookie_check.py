@@ -15,6 +15,7 @@ import asyncio
 import logging
 from array import array
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from contextlib import aclosing
 from dataclasses import replace
 from heapq import merge
 from itertools import groupby, repeat
@@ -70,8 +71,10 @@ class BookieCheck:
         async with self._looking:
             if self._refreshes == refreshes or self._registered is None:
                 self._refreshes, self._registered = self._refreshes + 1, None
-                await self._client.metadata.tree.sync(self._client.metadata.root)
-                self._registered = (await self._registration.sets()).registered
+                store = self._client.metadata
+                self._registered = (
+                    await store.tree.after_sync(store.root, self._registration.sets)
+                ).registered
             return self._registered
 
     async def mark(
@@ -154,9 +157,7 @@ class BookieCheck:
 
         async def drop(ledger_id: LedgerId) -> bool:
             try:
-                mark = await self._underreplication.read_marker(ledger_id)
-                is_back = mark is not None and registered.issuperset(map(BookieId, mark.replicas))
-                return (is_back or not await self._exists(ledger_id)) and await self.settle(ledger_id) is None
+                return await self.settle(ledger_id) is None
             except MetadataStoreError:
                 raise
             except BkctlError as error:
@@ -164,16 +165,23 @@ class BookieCheck:
                 return False
 
         dropped = 0
-        async for ledger_ids in self._underreplication.list_marked():
-            dropped += sum(await map_concurrently(drop, ledger_ids, _CHECKS_AT_ONCE))
+        async with aclosing(self._underreplication.list_marked()) as batches:
+            async for ledger_ids in batches:
+                obsolete = await self._may_be_obsolete(ledger_ids, registered)
+                dropped += sum(await map_concurrently(drop, obsolete, _CHECKS_AT_ONCE))
         return dropped
 
-    async def _exists(self, ledger_id: LedgerId) -> bool:
-        try:
-            await self._ledgers.read(ledger_id)
-        except NoSuchLedgerOnMetadataServerError:
-            return False
-        return True
+    async def _may_be_obsolete(
+        self, marked: list[LedgerId], registered: frozenset[BookieId]
+    ) -> list[LedgerId]:
+        markers = await self._underreplication.missing_bookies(marked)
+        return [
+            ledger_id
+            async for group in self._ledgers.read_many([*filter(self._ledgers.can_exist, markers)])
+            for ledger_id, found in group
+            if isinstance(found, NoSuchLedgerOnMetadataServerError)
+            or registered.issuperset(markers[ledger_id])
+        ]
 
     async def settle(self, ledger_id: LedgerId) -> LedgerCheckResult | None:
         """Remove the marker of a fully replicated or deleted ledger, or else return what the ledger lacks.

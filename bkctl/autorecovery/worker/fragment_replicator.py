@@ -57,6 +57,7 @@ from bkctl.replicas.fragments import (
 from bkctl.replicas.parts import has_unproven
 from bkctl.replicas.sources import SegmentReader
 from bkctl.replicas.space import copy_bytes
+from bkctl.runtime.tasks import together
 from bkctl.runtime.timestamps import now_ms
 from bkctl.types import BookieId, LedgerId, LedgerMetadata, Versioned
 
@@ -260,9 +261,6 @@ class FragmentReplicator:
                 copy = await self._plan(ledger_id, metadata, missing, None)
                 unreadable |= (await self.targets.run(copy))[1]
                 continue
-            # Without the lock, the target may delete its replica as over-replicated at any time.
-            if not await self._client.metadata.underreplication.holds_lock(ledger_id):
-                raise ConflictError("its replication lock was lost during the copy")
             try:
                 await self._write(ledger_id, current, wanted, target)
             except MetadataVersionError:
@@ -280,11 +278,18 @@ class FragmentReplicator:
         wanted: LedgerMetadata,
         target: BookieId,
     ) -> None:
-        """Write `wanted`. Raises ConflictError if `target` is in maintenance, or is decommissioned."""
+        """Write `wanted`. Raises ConflictError if the lock is lost, or `target` may not receive replicas."""
         store = self._client.metadata
-        if target in await store.maintenance.reserved():
+        holds_lock, reserved, decommissioned = await together(
+            store.underreplication.holds_lock(ledger_id),
+            store.maintenance.reserved(),
+            first_decommissioned(store, [target]),
+        )
+        if not holds_lock:  # the target may then delete its replica as over-replicated at any time
+            raise ConflictError("its replication lock was lost during the copy")
+        if target in reserved:
             raise ConflictError(f"{target} is in maintenance, so it cannot receive replicas")
-        if not await first_decommissioned(store, [target]):
+        if not decommissioned:
             written = await self._ledgers.write(ledger_id, wanted, current.version)
             if not await first_decommissioned(store, [target]):
                 return

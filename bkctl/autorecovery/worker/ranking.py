@@ -3,9 +3,11 @@
 from collections.abc import Sequence
 
 from bkctl.autorecovery.auditor.bookie_check import ledger_bookies
+from bkctl.autorecovery.worker.copy_size import SMALL_COPY_BYTES
 from bkctl.metadata.copies import CopyRecords
 from bkctl.metadata.store import MetadataStore
-from bkctl.replicas.space import replicas_left
+from bkctl.replicas.space import copy_bytes, replicas_left
+from bkctl.runtime.tasks import together
 from bkctl.types import BookieId, LedgerId, LedgerMetadata
 
 Rank = tuple[int, bool]
@@ -13,9 +15,14 @@ Rank = tuple[int, bool]
 
 
 class Ranking:
-    """Ranks the ledgers of one scan. Every coroutine may raise MetadataStoreError."""
+    """Ranks the ledgers of one scan. Every coroutine may raise MetadataStoreError.
+
+    Attributes:
+        small: The ledgers of the last call that are known to have little data.
+    """
 
     def __init__(self, store: MetadataStore) -> None:
+        self.small: set[LedgerId] = set()
         self._store = store
         self._cluster: tuple[frozenset[BookieId], set[LedgerId]] | None = None
 
@@ -23,20 +30,32 @@ class Ranking:
         """Return the ranks. A replica counts if its bookie is registered, and no marker names it."""
         if not ledger_ids:
             return {}
-        store, ranks = self._store, {}
-        registered, begun = self._cluster = self._cluster or (
-            (await store.registration.sets()).registered,
-            await CopyRecords(store.tree, store.root).ledgers(),
+        store, ranks, self.small = self._store, {}, set()
+        (registered, begun), markers = await together(
+            self._read_cluster(), store.underreplication.missing_bookies(ledger_ids)
         )
-        markers = await store.underreplication.missing_bookies(ledger_ids)
         async for group in store.ledgers.read_many(ledger_ids):
             for ledger_id, metadata in group:
                 left = 0  # a deleted or corrupt ledger takes no time
                 if isinstance(metadata, LedgerMetadata):
                     lost = (ledger_bookies(metadata) - registered).union(markers.get(ledger_id, ()))
                     left = replicas_left(metadata, lost)
+                    if (
+                        metadata.closed
+                        and copy_bytes(metadata, metadata.last_entry_id + 1) < SMALL_COPY_BYTES
+                    ):
+                        self.small.add(ledger_id)
                 ranks[ledger_id] = left, ledger_id not in begun
         return ranks
+
+    async def _read_cluster(self) -> tuple[frozenset[BookieId], set[LedgerId]]:
+        if self._cluster is None:
+            store = self._store
+            sets, begun = await together(
+                store.registration.sets(), CopyRecords(store.tree, store.root).ledgers()
+            )
+            self._cluster = sets.registered, begun
+        return self._cluster
 
     async def groups(self, ledger_ids: Sequence[LedgerId]) -> list[list[LedgerId]]:
         """Group the ledgers by rank, the most urgent first. Each group keeps the given order."""

@@ -24,6 +24,7 @@ from bkctl.metadata.copies import CopyRecords, Position
 from bkctl.replicas.checker import LedgerChecker
 from bkctl.replicas.fragments import LedgerFragment
 from bkctl.runtime import running_time
+from bkctl.runtime.tasks import together
 from bkctl.runtime.timestamps import now_ms
 from bkctl.types import BookieId, LedgerId, LedgerMetadata
 
@@ -74,7 +75,7 @@ class TargetChoice:
     async def snapshot(self) -> Candidates:
         """Read the candidates once, for a preview of many replacements."""
         client = self._client
-        return Candidates(await client.chooser.snapshot(), await client.metadata.maintenance.reserved())
+        return Candidates(*await together(client.chooser.snapshot(), client.metadata.maintenance.reserved()))
 
     async def replacement(
         self,

@@ -46,7 +46,8 @@ async def require_registered_bookies(store: "MetadataStore") -> set[BookieId]:
 async def find_unknown_bookies(store: "MetadataStore", bookie_ids: Iterable[BookieId]) -> list[BookieId]:
     """Return those of the bookies that are not registered and have no cookie."""
     unregistered = sorted(set(bookie_ids) - await registered_bookies(store))
-    return [bookie_id for bookie_id in unregistered if await store.cookies.read_bytes(bookie_id) is None]
+    cookies = await store.cookies.read_many(unregistered)
+    return [bookie_id for bookie_id in unregistered if bookie_id not in cookies]
 
 
 async def warn_if_unknown(

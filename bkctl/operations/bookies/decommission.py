@@ -16,11 +16,14 @@ waiting for autorecovery, and the bookie may still be running.
 """
 
 import asyncio
-from collections.abc import Iterable, Mapping
+from array import array
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
+from typing import cast
 
+from bkctl.autorecovery.auditor.bookie_check import ledger_bookies
 from bkctl.client.bookkeeper import BookKeeper
 from bkctl.config.security import admin_access
 from bkctl.errors import BadInputError, BkctlError, BookKeeperError, RefusedError
@@ -34,7 +37,8 @@ from bkctl.operations.bookies.recover import (
     RecoveryOptions,
     RecoveryPlan,
     StreamedScan,
-    delete_cookie_unless_needed,
+    add_affected,
+    delete_cookies_unless_needed,
     find_affected_ledgers,
     move_replicas,
     open_evacuation,
@@ -46,12 +50,13 @@ from bkctl.operations.bookies.stop_check import check_stop
 from bkctl.operations.progress import ProgressCallback, notify, report_step
 from bkctl.placement.hosts import Hosts
 from bkctl.replicas.lost_entries import ENTRY_ID_MAX
-from bkctl.runtime.tasks import cancel
+from bkctl.runtime.tasks import cancel, map_concurrently, together
 from bkctl.runtime.text import count_of
-from bkctl.types import BookieId, LedgerId
+from bkctl.types import BookieId, LedgerId, LedgerMetadata, MetadataState
 
 _PAUSE_S = 2.0  # before another attempt at the ledgers that could not be moved
 _RETURN_POLL_S = 1.0
+_LOSSES_AT_ONCE = 8  # the search reads entries
 _OPERATION = "decommission"
 
 
@@ -116,12 +121,21 @@ async def plan_decommission(
 ) -> DecommissionPlan:
     """Find the bookie's ledgers, and check that the other bookies can take their replicas."""
     store = client.metadata
-    reserved = await store.maintenance.active()
-    reservation, writable = reserved.pop(bookie_id, None), frozenset(await store.registration.writable())
-    others = writable.difference([bookie_id], reserved, also_leaving)
-    hosts = await client.chooser.hosts()
-    space = await SpaceCheck.start(client, also_leaving | {bookie_id}, others)
+    reserved, writable = await together(store.maintenance.active(), store.registration.writable())
+    reservation, leaving = reserved.pop(bookie_id, None), also_leaving | {bookie_id}
+    others = frozenset(writable).difference(reserved, leaving)
+    space = await SpaceCheck.start(client, leaving, others)
     await space.reserve_for_repairs(store)
+    hosts, of_all, open_ids = space.fit.hosts, AffectedLedgers(), array("q")
+
+    def observe(ledger_id: LedgerId, metadata: LedgerMetadata) -> None:
+        if metadata.state is MetadataState.OPEN:
+            open_ids.append(ledger_id)
+        if not leaving.isdisjoint(ledger_bookies(metadata)):
+            space.add(ledger_id, metadata)
+            if also_leaving:
+                add_affected(of_all, ledger_id, metadata, leaving, others, hosts, is_listed=False)
+
     found = await find_affected_ledgers(
         store,
         frozenset([bookie_id]),
@@ -129,7 +143,7 @@ async def plan_decommission(
         progress=progress,
         streamed=streamed,
         hosts=hosts,
-        space=None if also_leaving else space,
+        observe=observe,
     )
     if not found.count:
         await require_known(store, frozenset([bookie_id]))
@@ -144,19 +158,11 @@ async def plan_decommission(
     elif only_if_down and bookie_id in await registered_bookies(store):
         refusal = "it is running, and only a bookie that is down was to be removed"
     else:
-        moving = found
-        if also_leaving:  # the remaining bookies must take the replicas of all that leave
-            moving = await find_affected_ledgers(
-                store,
-                also_leaving | {bookie_id},
-                others=others,
-                progress=without_notices(progress),
-                hosts=hosts,
-                space=space,
-            )
+        moving = of_all if also_leaving else found  # the others must take the replicas of all that leave
         refusal = (_lack_of_bookies(client, moving, others, hosts) or space.problem) if moving.count else None
-        if not refusal and bookie_id in writable:
-            refusal = await _lack_of_ack_quorum(client, bookie_id, frozenset(reserved), progress)
+        if not refusal and open_ids and bookie_id in writable:
+            written = cast("Sequence[LedgerId]", open_ids)
+            refusal = await _lack_of_ack_quorum(client, bookie_id, written, frozenset(reserved), progress)
         if refusal and reserved:
             refusal += f", or wait for the maintenance of {', '.join(sorted(reserved))}"
     return DecommissionPlan(bookie_id, found, refusal, only_if_down=only_if_down, also_leaving=also_leaving)
@@ -179,7 +185,11 @@ def _lack_of_bookies(
 
 
 async def _lack_of_ack_quorum(
-    client: BookKeeper, bookie_id: BookieId, reserved: frozenset[BookieId], progress: ProgressCallback | None
+    client: BookKeeper,
+    bookie_id: BookieId,
+    open_ids: Sequence[LedgerId],
+    reserved: frozenset[BookieId],
+    progress: ProgressCallback | None,
 ) -> str | None:
     """Check the writers only, because a read-only bookie serves its replicas until they have moved."""
     check = await check_stop(
@@ -192,7 +202,7 @@ async def _lack_of_ack_quorum(
         listed_max=0,
         progress=without_notices(progress),
         reserved=reserved,
-        writers_only=True,
+        writers_of=open_ids,
     )
     if count := sum(each.ledgers for each in check.reasons if each.reason == "ack_quorum"):
         return (
@@ -222,16 +232,24 @@ async def plan_loss(
     named = [ledger_id for ledger_id in entries if ledger_id in plan.ledgers.sizes]
     losses: dict[LedgerId, PlannedLoss] = {}
     options = RecoveryOptions(given_up=entries)
+    done = 0
+
+    async def examine(ledger_id: LedgerId) -> PlannedLoss | None:
+        nonlocal done
+        update(done, f"ledger {ledger_id}")
+        try:
+            return await evacuation.plan_loss(ledger_id)
+        except BookKeeperError as error:
+            notify(progress, f"cannot determine what ledger {ledger_id} has lost: {error}")
+            return None
+        finally:
+            done += 1
+
     if named:
         async with open_evacuation(client, frozenset([plan.bookie_id]), options) as (evacuation, _):
             with report_step(progress, "looking for lost entries", len(named)) as update:
-                for done, ledger_id in enumerate(named):
-                    update(done, f"ledger {ledger_id}")
-                    try:
-                        if (loss := await evacuation.plan_loss(ledger_id)).ranges:
-                            losses[ledger_id] = loss
-                    except BookKeeperError as error:
-                        notify(progress, f"cannot determine what ledger {ledger_id} has lost: {error}")
+                found = await map_concurrently(examine, named, _LOSSES_AT_ONCE)
+        losses = {i: loss for i, loss in zip(named, found, strict=True) if loss is not None and loss.ranges}
     down = {bookie_id for loss in losses.values() for bookie_id in loss.down}
     active = await client.metadata.maintenance.active()
     if returning := sorted(b for b in down if b in active and active[b].is_maintenance):
@@ -261,6 +279,7 @@ class Decommission:
         self._result = result
         self._progress = progress
         self._failed = 0  # ledgers, in the current round
+        self._checked: AffectedLedgers | None = None  # from the last check, until a round has used them
         self._lease = Lease(client.metadata, plan.bookie_id, _OPERATION, self._check)
 
     async def run(self) -> None:
@@ -285,6 +304,7 @@ class Decommission:
             also_leaving=self._options.excluded,
         )
         current.require_possible()
+        self._checked = current.ledgers
 
     async def _empty_and_remove(self) -> None:
         store, result = self._client.metadata, self._result
@@ -296,7 +316,10 @@ class Decommission:
                         " it keeps its cookie and its remaining ledgers"
                     )
                 await self._lease.send(partial(_make_read_only, self._client, self._bookie_id))
-            found = await find_affected_ledgers(store, self._evacuating, progress=self._progress)
+            # The check's scan suffices to start moving, but only a new one can show that nothing is left.
+            found, self._checked = self._checked, None
+            if found is None or not found.sizes:
+                found = await find_affected_ledgers(store, self._evacuating, progress=self._progress)
             result.remaining = found.sizes | dict.fromkeys(found.corrupt, 0)
             result.errors |= {ledger_id: str(error) for ledger_id, error in found.corrupt.items()}
             result.outcomes |= dict.fromkeys(found.corrupt, EvacuationOutcome.FAILED)
@@ -314,8 +337,8 @@ class Decommission:
         if result.remaining:
             return
         cookie = await store.cookies.read_bytes(self._bookie_id)
-        if cookie is not None and not await delete_cookie_unless_needed(
-            store, self._bookie_id, cookie, self._progress
+        if cookie is not None and await delete_cookies_unless_needed(
+            store, {self._bookie_id: cookie}, self._progress
         ):
             return
         # A bookie with a new cookie is a replacement at the same address, and stays.

@@ -22,7 +22,6 @@ from bkctl.autorecovery.components import ReplicationComponents
 from bkctl.autorecovery.session_guard import SessionGuard
 from bkctl.autorecovery.worker.fragment_replicator import UnreadableEntriesError
 from bkctl.autorecovery.worker.ledger_replicator import LedgerReplicator
-from bkctl.autorecovery.worker.ranking import Ranking
 from bkctl.autorecovery.worker.space_budget import SHORTAGE_S, NoSpaceError, Shortage
 from bkctl.autorecovery.worker.stray_replicas import adopt_stray_replica
 from bkctl.errors import (
@@ -39,8 +38,10 @@ from bkctl.errors import (
 )
 from bkctl.formats.entry_set import EntrySet, step_of
 from bkctl.formats.loss_record import LossRecord
+from bkctl.metadata.api import ITEMS_AT_ONCE
 from bkctl.metadata.retry import STORE_UNAVAILABLE
 from bkctl.operations.bookies.lost_ends import LedgerEnd, LedgerEndFinder
+from bkctl.operations.bookies.move_window import copy_by_urgency
 from bkctl.replicas.checker import LedgerCheckResult
 from bkctl.replicas.fragments import LedgerFragment, find_missing_fragments
 from bkctl.replicas.lost_entries import (
@@ -202,13 +203,11 @@ class Evacuation:
                 await asyncio.sleep(_POLL_S)
 
     async def _round(self, ledger_ids: list[LedgerId], settle: OnLedgerDone) -> None:
-        for ledger_id in list(self._locked):
-            await self._unlock(ledger_id)
+        await for_each(self._unlock, sorted(self._locked), ITEMS_AT_ONCE)
         now_s = asyncio.get_running_loop().time()
         await self._budget.refresh({each.bookie_id for some in self._shortages.values() for each in some})
         due = [i for i in ledger_ids if self._not_before_s.get(i, 0) <= now_s and not self._is_contended(i)]
-        for group in await Ranking(self._store).groups(due):
-            await for_each(lambda ledger_id: self._take(ledger_id, settle), group, _LEDGERS_AT_ONCE)
+        await copy_by_urgency(self._store, partial(self._take, settle=settle), due, _LEDGERS_AT_ONCE)
 
     def _is_contended(self, ledger_id: LedgerId) -> bool:
         return self._budget.is_contended(self._shortages.get(ledger_id, ()))

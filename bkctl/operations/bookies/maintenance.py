@@ -14,6 +14,7 @@ from bkctl.operations.bookies.reservations import Active, acquire, caller_name, 
 from bkctl.operations.bookies.stop_cache import SettledLedgers
 from bkctl.operations.bookies.stop_check import REASONS, StopCheck, check_stop
 from bkctl.operations.progress import ProgressCallback, notify
+from bkctl.runtime.tasks import together
 from bkctl.runtime.text import count_of
 from bkctl.runtime.timestamps import iso_time
 from bkctl.types import BookieId
@@ -159,8 +160,7 @@ async def reserve(
 
 
 async def list_maintenance(store: MetadataStore) -> MaintenanceList:
-    await store.tree.sync(store.root)
-    reservations = (await store.maintenance.state()).reservations
+    reservations = (await store.tree.after_sync(store.root, store.maintenance.state)).reservations
     return MaintenanceList(reservations, await store.maintenance.now_ms() if reservations else 0)
 
 
@@ -170,11 +170,18 @@ async def stop_maintenance(
     """End the maintenance of `bookies`, or of all bookies, and return the reservations that they had."""
     if bookies is None and await store.maintenance.discard_corrupt():
         notify(progress, "the corrupt reservations were discarded; check 'bkctl autorecovery delay'")
-    stored = (await list_maintenance(store)).reservations
+    state, registered, cookies = await store.tree.after_sync(
+        store.root,
+        lambda: together(
+            store.maintenance.state(),
+            registered_bookies(store),
+            store.cookies.read_many(sorted(bookies or ())),
+        ),
+    )
+    stored = state.reservations
     ended = [each for each in stored if bookies is None or each.bookie_id in bookies]
-    registered = await registered_bookies(store)
     for bookie_id in sorted((bookies or frozenset()).difference(each.bookie_id for each in ended)):
-        if bookie_id not in registered and await store.cookies.read_bytes(bookie_id) is None:
+        if bookie_id not in registered and bookie_id not in cookies:
             raise NotFoundError(f"no bookie {bookie_id}; see 'bkctl bookie list'")
         notify(progress, f"bookie {bookie_id} is not in maintenance")
     if stored:
@@ -204,17 +211,16 @@ async def warn_of_apache(
     store: MetadataStore, bookies: Iterable[BookieId], progress: ProgressCallback | None
 ) -> None:
     """Report what Apache BookKeeper's autorecovery will not honour of the current reservations."""
-    auditor, state = await store.underreplication.auditor(), await store.maintenance.state()
+    auditor, state = await together(store.underreplication.auditor(), store.maintenance.state())
     if auditor is None:
         return
-    keepers = await store.maintenance.keepers()
+    keepers, processes = await together(store.maintenance.keepers(), store.underreplication.processes())
     if state.delay is not None and not keepers:
         notify(
             progress,
             f"no autorecovery process of bkctl is running, so lostBookieRecoveryDelay stays at"
             f" {state.delay.raised_s} s until you run 'bkctl bookie maintenance stop'",
         )
-    processes = await store.underreplication.processes()
     several = sum(each.is_maintenance for each in state.reservations) > 1
     if several and not any(p.is_auditor and p.session in keepers for p in processes):
         notify(
@@ -223,7 +229,7 @@ async def warn_of_apache(
             " to prevent that: bkctl autorecovery off",
         )
     for bookie_id in bookies:
-        if await hands_over_to_apache(store, bookie_id):
+        if bookie_id == auditor[0] and await hands_over_to_apache(store, bookie_id):
             notify(
                 progress,
                 f"{bookie_id} is the auditor, and its successor may re-replicate its ledgers at once; use"

@@ -171,8 +171,11 @@ async def _find_by_address(store: MetadataStore, address: Address | None) -> Boo
 
     assert address is not None
     local: list[BookieId] = []
-    for bookie_id in sorted(await registered_bookies(store)):
-        found = (await store.registration.service_info(bookie_id)).bookie_rpc_address
+    infos = await store.registration.service_infos(sorted(await registered_bookies(store)))
+    for bookie_id, info in infos.items():
+        if isinstance(info, BkctlError):
+            raise info
+        found = info.bookie_rpc_address
         if found == address:
             return bookie_id
         if found is not None and found.port == address.port and is_own_address(found.host):

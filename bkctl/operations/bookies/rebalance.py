@@ -24,6 +24,7 @@ from bkctl.operations.metadata.undo_records import recent_changes
 from bkctl.operations.progress import ProgressCallback, notify, report_step
 from bkctl.placement.balance import BalancePlan, Candidates, Disk, ReplicaMove, plan_balance, skew
 from bkctl.placement.policy import Cluster
+from bkctl.runtime.tasks import together
 from bkctl.types import BookieId, LedgerId, LedgerMetadata
 
 # By default, bookies delete moved replicas once a day, and compact entry logs once a day. Bytes that are
@@ -103,12 +104,13 @@ async def plan_rebalance(
     """Scan all ledgers and choose moves. Raises BookieHandleNotAvailableError if no disk usage is known."""
     store = client.metadata
     client.chooser.require_policy()
-    disks = await _read_disks(client, progress)
+    disks, marked, left, hosts = await together(
+        _read_disks(client, progress), _read_marked(store), _left_behind(store), client.chooser.hosts()
+    )
     policy, cluster = await client.chooser.placement(disks)
     locations = {b: cluster.locations[b] for b in disks if b in cluster.locations}
     cluster = replace(cluster, writable=[b for b in disks if policy.accepts(cluster, b)])
     targets: dict[bytes | None, frozenset[BookieId]] = {}  # by the isolation groups of ledgers
-    marked = {ledger_id async for group in store.underreplication.list_marked() for ledger_id in group}
     live: Counter[BookieId] = Counter()
     candidates = Candidates(disks, max_skew)
     async for ledger_id, metadata in _closed_ledgers(store, progress):
@@ -119,12 +121,15 @@ async def plan_rebalance(
             live[replicas.bookie_id] += replicas.size_bytes
             if ledger_id not in marked:
                 candidates.add(replicas._replace(targets=targets[groups]))
-    left = await _left_behind(store)
     disks = {
         bookie_id: _with_ledgers(disk, live[bookie_id], left[bookie_id]) for bookie_id, disk in disks.items()
     }
-    plan = plan_balance(disks, candidates, locations, max_skew, bytes_max, await client.chooser.hosts())
+    plan = plan_balance(disks, candidates, locations, max_skew, bytes_max, hosts)
     return RebalancePlan(disks, plan, locations, candidates.passed_over)
+
+
+async def _read_marked(store: MetadataStore) -> set[LedgerId]:
+    return {ledger_id async for group in store.underreplication.list_marked() for ledger_id in group}
 
 
 async def _targets(
@@ -152,9 +157,8 @@ def _with_ledgers(disk: Disk, live_bytes: int, left_bytes: int) -> Disk:
 
 async def _read_disks(client: BookKeeper, progress: ProgressCallback | None) -> dict[BookieId, Disk]:
     registration = client.metadata.registration
-    listed = await registration.sets()
+    listed, reserved = await together(registration.sets(), client.metadata.maintenance.active())
     writable = set(listed.writable)
-    reserved = await client.metadata.maintenance.active()
     for bookie_id in sorted(reserved):
         notify(progress, f"bookie {bookie_id} is skipped because it is in maintenance")
     bookies = sorted(listed.registered.difference(reserved))

@@ -9,7 +9,7 @@ Source: upstream BookKeeperAdmin.recoverBookieData.
 import asyncio
 import socket
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Container, Iterable
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Container, Iterable, Mapping
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field
 from functools import partial
@@ -26,10 +26,12 @@ from bkctl.errors import (
     BkctlError,
     MetadataSerializationError,
     MetadataStoreError,
+    NoNodeError,
     NoSuchLedgerOnMetadataServerError,
     NotEnoughBookiesError,
     NotFoundError,
 )
+from bkctl.metadata.api import ITEMS_AT_ONCE
 from bkctl.metadata.store import MetadataStore
 from bkctl.operations.bookies.common import (
     find_unknown_bookies,
@@ -50,6 +52,7 @@ from bkctl.operations.progress import ProgressCallback, notify, report_step
 from bkctl.placement.hosts import NO_HOSTS, Hosts
 from bkctl.replicas.fragments import LedgerFragment, with_replacement
 from bkctl.replicas.lost_entries import ENTRY_ID_MAX, LostRange
+from bkctl.runtime.tasks import for_each
 from bkctl.runtime.text import count_of, format_bytes
 from bkctl.types import BookieId, LedgerId, LedgerMetadata, MetadataState, Versioned
 
@@ -192,9 +195,11 @@ async def find_affected_ledgers(
     progress: ProgressCallback | None = None,
     streamed: StreamedScan | None = None,
     hosts: Hosts = NO_HOSTS,
-    space: SpaceCheck | None = None,
+    observe: Callable[[LedgerId, LedgerMetadata], None] | None = None,
 ) -> AffectedLedgers:
     """Scan the ledgers `only`, or all ledgers. `others` are the bookies that may receive replicas.
+
+    `observe` receives every ledger, so that other checks need no scan of their own.
 
     Raises NoSuchLedgerOnMetadataServerError if one of `only` does not exist, and RefusedError if a scan of
     all ledgers may have missed those of an older shard.
@@ -209,12 +214,12 @@ async def find_affected_ledgers(
         ):
             for ledger_id, metadata in group:
                 if isinstance(metadata, LedgerMetadata):
+                    if observe is not None:
+                        observe(ledger_id, metadata)
                     if evacuating.isdisjoint(ledger_bookies(metadata)):
                         continue
                     is_listed = streamed is None or streamed.listed is None or ledger_id in streamed.listed
-                    _add_affected(found, ledger_id, metadata, evacuating, others, hosts, is_listed=is_listed)
-                    if space is not None:
-                        space.add(ledger_id, metadata)
+                    add_affected(found, ledger_id, metadata, evacuating, others, hosts, is_listed=is_listed)
                     if streamed is not None:
                         await streamed.on_ledger(ledger_id, metadata)
                 elif isinstance(metadata, MetadataSerializationError):
@@ -229,7 +234,7 @@ async def find_affected_ledgers(
     return found
 
 
-def _add_affected(
+def add_affected(
     found: AffectedLedgers,
     ledger_id: LedgerId,
     metadata: LedgerMetadata,
@@ -239,6 +244,7 @@ def _add_affected(
     *,
     is_listed: bool,
 ) -> None:
+    """Count a ledger that names one of the `evacuating` bookies."""
     size_bytes = estimate_bytes(metadata, closed_fragments_on(metadata, evacuating))
     found.count += 1
     found.size_bytes += size_bytes
@@ -383,35 +389,58 @@ async def delete_unused_cookies(
         )
         return
     writable = await store.registration.writable()
+    cookies = await store.cookies.read_many(sorted(bookies.difference(writable)))
+    needed = await delete_cookies_unless_needed(store, cookies, progress)
     for bookie_id in sorted(bookies):
-        cookie = await store.cookies.read_bytes(bookie_id)
         if bookie_id in writable:
             notify(progress, f"the cookie of {bookie_id} is kept because the bookie is running and writable")
-        elif cookie is None:
+        elif bookie_id not in cookies:
             notify(progress, f"No cookie to remove for {bookie_id}")
-        elif not await delete_cookie_unless_needed(store, bookie_id, cookie, progress):
+        elif bookie_id in needed:
             notify(progress, f"the cookie of {bookie_id} is kept because a ledger may need the bookie again")
 
 
-async def delete_cookie_unless_needed(
-    store: MetadataStore, bookie_id: BookieId, cookie: Versioned[bytes], progress: ProgressCallback | None
-) -> bool:
-    """Delete the cookie of an emptied bookie. Restore it and return False if a ledger may need the bookie.
+async def delete_cookies_unless_needed(
+    store: MetadataStore, cookies: Mapping[BookieId, Versioned[bytes]], progress: ProgressCallback | None
+) -> set[BookieId]:
+    """Delete the cookies of emptied bookies. Restore and return those that a ledger may need.
 
-    An undo or a move may have named the bookie since the caller's scan; see `metadata.decommissioned`. The
-    cookie is also restored if the new scan fails, because its absence marks the disks as disposable.
+    An undo or a move may have named a bookie since the caller's scan; see `metadata.decommissioned`. The
+    cookies are also restored if the new scan fails, because their absence marks the disks as disposable.
     """
-    await store.cookies.delete(bookie_id, cookie.version)
-    try:
-        found = await find_affected_ledgers(store, frozenset([bookie_id]), progress=progress)
-    except BaseException:
+    started, named = set[BookieId](), set[BookieId]()
+
+    async def delete(bookie_id: BookieId) -> None:
+        started.add(bookie_id)  # first, because the response may be lost
+        try:
+            await store.cookies.delete(bookie_id, cookies[bookie_id].version)
+        except NoNodeError:
+            started.remove(bookie_id)
+            raise
+
+    async def restore(bookie_id: BookieId) -> None:
+        await store.cookies.create_bytes(bookie_id, cookies[bookie_id].value)
+
+    async def try_to_restore(bookie_id: BookieId) -> None:
         with suppress(MetadataStoreError):  # the undo log has the cookie, and the first error says more
-            await store.cookies.create_bytes(bookie_id, cookie.value)
+            await restore(bookie_id)
+
+    if not cookies:
+        return set()
+    try:
+        await for_each(delete, cookies, ITEMS_AT_ONCE, finish_started=True)
+        found = await find_affected_ledgers(
+            store,
+            frozenset(cookies),
+            progress=progress,
+            observe=lambda _, each: named.update(ledger_bookies(each)),
+        )
+    except BaseException:
+        await for_each(try_to_restore, sorted(started), ITEMS_AT_ONCE)
         raise
-    if found.sizes or found.corrupt:
-        await store.cookies.create_bytes(bookie_id, cookie.value)
-        return False
-    return True
+    needed = started if found.corrupt else started & named
+    await for_each(restore, sorted(needed), ITEMS_AT_ONCE, finish_started=True)
+    return needed
 
 
 class _CountingThrottle(ReplicationThrottle):

@@ -11,7 +11,6 @@ Source: upstream AdminCommand (updatecookie -bookieId), UpdateBookieInLedgerComm
 bookie must show that it has the entries before a ledger names it.
 """
 
-import asyncio
 import socket
 from dataclasses import dataclass, field, replace
 from datetime import datetime
@@ -37,8 +36,11 @@ from bkctl.offline.directories import BookieDirectories
 from bkctl.offline.repair import expansion
 from bkctl.offline.repair.preconditions import exclusive_access
 from bkctl.operations.bookies.common import registered_bookies, without_notices
+from bkctl.operations.bookies.move_window import ledgers_at_once
 from bkctl.operations.ledgers.scan import SkipReport, all_metadata
 from bkctl.operations.progress import ProgressCallback, notify, report_step
+from bkctl.runtime.rate_limiter import RateLimiter
+from bkctl.runtime.tasks import for_each, map_concurrently
 from bkctl.runtime.text import count_of
 from bkctl.types import BookieId, LedgerId, LedgerMetadata, Segment
 
@@ -237,11 +239,16 @@ async def _rename_in_store(
     store: MetadataStore, plan: RenamePlan, cookie: Cookie, progress: ProgressCallback | None
 ) -> int:
     """Change the ledgers and then the cookie. Return how many last segments still name the old id."""
-    unclosed = 0
+    unclosed = done = 0
+
+    async def rename(ledger_id: LedgerId) -> None:
+        nonlocal unclosed, done
+        is_gone = await _rename_in_ledger(store, ledger_id, plan.old, plan.new)
+        unclosed, done = unclosed + (not is_gone), done + 1
+        update(done, f"{done:,} of {len(plan.ledgers):,}")
+
     with report_step(progress, "ledgers", len(plan.ledgers)) as update:
-        for done, ledger_id in enumerate(plan.ledgers, 1):
-            unclosed += not await _rename_in_ledger(store, ledger_id, plan.old, plan.new)
-            update(done, f"{done:,} of {len(plan.ledgers):,}")
+        await for_each(rename, plan.ledgers, ledgers_at_once(store, 1), finish_started=True)
     if await store.cookies.read_bytes(plan.new) is None:
         await store.cookies.create(plan.new, cookie)
     stored = await store.cookies.read_bytes(plan.old)
@@ -311,21 +318,23 @@ async def replace_bookie(
 ) -> ReplacementResult:
     """Check the registrations again, and change each ledger whose entries the new bookie has."""
     await _check_registrations(client.metadata, plan.old, plan.new)
-    result = ReplacementResult([], {})
+    limiter, done = RateLimiter(ledgers_per_s if apply else 0), 0
+
+    async def change(ledger_id: LedgerId) -> str | None:
+        nonlocal done
+        await limiter.acquire()
+        try:
+            reason = await _replace_in_ledger(client, ledger_id, plan.old, plan.new, apply=apply)
+        except BkctlError as error:
+            reason = str(error)
+        done += 1
+        update(done, f"{done:,} of {len(plan.ledgers):,}")
+        return reason
+
     with report_step(progress, "ledgers", len(plan.ledgers)) as update:
-        for done, ledger_id in enumerate(plan.ledgers, 1):
-            try:
-                reason = await _replace_in_ledger(client, ledger_id, plan.old, plan.new, apply=apply)
-            except BkctlError as error:
-                reason = str(error)
-            if reason:
-                result.unchanged[ledger_id] = reason
-            else:
-                result.replaced.append(ledger_id)
-            update(done, f"{done:,} of {len(plan.ledgers):,}")
-            if ledgers_per_s and apply:
-                await asyncio.sleep(1 / ledgers_per_s)
-    return result
+        reasons = await map_concurrently(change, plan.ledgers, ledgers_at_once(client.metadata, 1))
+    unchanged = {ledger_id: reason for ledger_id, reason in zip(plan.ledgers, reasons, strict=True) if reason}
+    return ReplacementResult([each for each in plan.ledgers if each not in unchanged], unchanged)
 
 
 async def _replace_in_ledger(

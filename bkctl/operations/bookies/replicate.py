@@ -8,11 +8,11 @@ import enum
 import socket
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
+from itertools import compress
 
 from bkctl.autorecovery.components import ReplicationComponents, replication_components
 from bkctl.autorecovery.session_guard import SessionGuard
 from bkctl.autorecovery.worker.ledger_replicator import LedgerReplicator
-from bkctl.autorecovery.worker.ranking import Ranking
 from bkctl.autorecovery.worker.space_budget import NoSpaceError, Shortage
 from bkctl.autorecovery.worker.throttle import ReplicationThrottle
 from bkctl.client.bookkeeper import BookKeeper
@@ -23,8 +23,9 @@ from bkctl.errors import (
     NoNodeError,
     NoSuchLedgerOnMetadataServerError,
 )
+from bkctl.operations.bookies.move_window import copy_by_urgency, ledgers_at_once
 from bkctl.operations.progress import ProgressCallback, report_step
-from bkctl.runtime.tasks import for_each
+from bkctl.runtime.tasks import for_each, map_concurrently
 from bkctl.runtime.timestamps import now_ms
 from bkctl.types import LedgerId, LedgerMetadata
 
@@ -154,7 +155,9 @@ async def plan_replication(client: BookKeeper, ledger_ids: list[LedgerId]) -> Re
     """Find the ledgers that may have to be closed. This changes nothing."""
     async with replication_components(client, ReplicationThrottle(0)) as parts:
         replicator = OnDemandReplicator(parts, socket.gethostname(), grace_s=0)
-        return ReplicationPlan(ledger_ids, [i for i in ledger_ids if await replicator.may_close(i)])
+        at_once = ledgers_at_once(client.metadata, _LEDGERS_AT_ONCE)
+        closing = await map_concurrently(replicator.may_close, ledger_ids, at_once)
+        return ReplicationPlan(ledger_ids, [*compress(ledger_ids, closing)])
 
 
 async def replicate_ledgers(
@@ -196,8 +199,7 @@ async def replicate_ledgers(
                 update(len(outcomes), f"ledger {ledger_id}")
 
             async def replicate_all() -> None:
-                for group in await Ranking(client.metadata).groups(plan.ledgers):
-                    await for_each(replicate, group, _LEDGERS_AT_ONCE)
+                await copy_by_urgency(client.metadata, replicate, plan.ledgers, _LEDGERS_AT_ONCE)
                 while contended:
                     await asyncio.sleep(_SPACE_POLL_S)
                     await budget.refresh({each.bookie_id for some in contended.values() for each in some})

@@ -65,7 +65,7 @@ from bkctl.operations.metadata.recording import without_undo
 from bkctl.operations.progress import ProgressCallback, notify, report_step
 from bkctl.runtime.connection_errors import strip_bookie_prefix
 from bkctl.runtime.timestamps import iso_time
-from bkctl.types import BookieId, LedgerMetadata
+from bkctl.types import Address, BookieId, LedgerMetadata
 
 Restart = str | Callable[[BookieId], Awaitable[object]]
 
@@ -205,7 +205,7 @@ async def plan_rolling_restart(
     unconfirmed = None if step is None or step.failed else current
     auditor, _ = await store.underreplication.auditor() or ("", 0)
     order.sort(key=lambda b: (b not in done, b != current, b == auditor))
-    steps = []
+    steps, addresses = [], await _read_addresses(store, registered) if isinstance(restart, str) else {}
     for bookie_id in order:
         if bookie_id not in known:
             raise NotFoundError(f"no bookie {bookie_id}; see 'bkctl bookie list'")
@@ -214,11 +214,11 @@ async def plan_rolling_restart(
             raise RefusedError(f"bookie {bookie_id} is down; start it first, or {instead}")
         command: tuple[str, ...] = ()
         if isinstance(restart, str) and bookie_id not in done and bookie_id in registered:
-            address = await store.registration.resolve(bookie_id)
+            address = addresses.get(bookie_id) or await store.registration.resolve(bookie_id)
             command = expand_command(parse_command(restart), bookie_id, address)
         steps.append(PlannedRestart(bookie_id, command, bookie_id in done))
     if isinstance(restart, str):
-        await _require_distinct(store, restart, steps, registered)
+        _require_distinct(restart, steps, addresses)
     return RollingRestartPlan(restart, tuple(steps), resumed, found)
 
 
@@ -249,17 +249,24 @@ async def _resumable(
     return found
 
 
-async def _require_distinct(
-    store: MetadataStore, template: str, steps: Sequence[PlannedRestart], registered: set[BookieId]
+async def _read_addresses(store: MetadataStore, bookie_ids: set[BookieId]) -> dict[BookieId, Address]:
+    """Return the addresses of those bookies that have a valid registration."""
+    return {
+        bookie_id: info.bookie_rpc_address
+        for bookie_id, info in (await store.registration.service_infos(sorted(bookie_ids))).items()
+        if not isinstance(info, Exception) and info.bookie_rpc_address is not None
+    }
+
+
+def _require_distinct(
+    template: str, steps: Sequence[PlannedRestart], addresses: Mapping[BookieId, Address]
 ) -> None:
     """Refuse a command that is the same for another running bookie, because it may stop both."""
     commands = {step.command: step.bookie_id for step in steps if step.command}
-    for bookie_id in sorted(registered):
+    for bookie_id, address in addresses.items():
         try:
-            command = expand_command(
-                parse_command(template), bookie_id, await store.registration.resolve(bookie_id)
-            )
-        except (RefusedError, BookKeeperError, CorruptDataError):  # the plan has no command for it
+            command = expand_command(parse_command(template), bookie_id, address)
+        except RefusedError:  # the plan has no command for it
             continue
         if (other := commands.get(command, bookie_id)) != bookie_id:
             raise RefusedError(

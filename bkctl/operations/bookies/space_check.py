@@ -2,15 +2,18 @@
 
 import asyncio
 from collections.abc import Collection
+from contextlib import aclosing
 from dataclasses import dataclass
 
 from bkctl.autorecovery.auditor.bookie_check import ledger_bookies
 from bkctl.autorecovery.worker.space_budget import SPACE_REMEDY, read_capacity
 from bkctl.client.bookkeeper import BookKeeper
+from bkctl.formats.disk_parts import Capacity
 from bkctl.metadata.copies import CopyRecords
 from bkctl.metadata.store import MetadataStore
 from bkctl.placement.fitting import Fit
 from bkctl.replicas.space import needs_of
+from bkctl.runtime.tasks import together
 from bkctl.runtime.text import count_of, format_bytes
 from bkctl.types import BookieId, LedgerId, LedgerMetadata
 
@@ -32,10 +35,15 @@ class SpaceCheck:
     ) -> "SpaceCheck":
         """Ask the `targets` for their space. One that does not report it is assumed to have enough."""
         store, bookies = client.metadata, sorted(targets)
-        await store.addresses.prefetch(bookies)
-        capacities = await asyncio.gather(*(read_capacity(client, bookie_id) for bookie_id in bookies))
-        fit = Fit(dict(zip(bookies, capacities, strict=True)), await client.chooser.hosts())
-        records = await CopyRecords(store.tree, store.root).all()
+
+        async def read_capacities() -> list[Capacity | None]:
+            await store.addresses.prefetch(bookies)
+            return await asyncio.gather(*(read_capacity(client, bookie_id) for bookie_id in bookies))
+
+        capacities, hosts, records = await together(
+            read_capacities(), client.chooser.hosts(), CopyRecords(store.tree, store.root).all()
+        )
+        fit = Fit(dict(zip(bookies, capacities, strict=True)), hosts)
         begun = {ledger_id for ledger_id, holders in records.items() if not holders.isdisjoint(targets)}
         return cls(leaving, fit, begun)
 
@@ -49,8 +57,8 @@ class SpaceCheck:
             return
         repairs = Fit({}, self.fit.hosts)
         repairs.room = self.fit.room
-        async for ledger_ids in store.underreplication.list_marked():
-            async for group in store.ledgers.read_many(ledger_ids):
+        async with aclosing(store.underreplication.list_marked()) as marked:
+            async for group in store.ledgers.read_many(marked):
                 for ledger_id, metadata in group:
                     if isinstance(metadata, LedgerMetadata):
                         lost = ledger_bookies(metadata) - registered - self.leaving

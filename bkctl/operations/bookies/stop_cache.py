@@ -13,7 +13,9 @@ is not noticed.
 
 from array import array
 from bisect import bisect_left, bisect_right
-from collections.abc import AsyncIterator, Callable, Collection
+from collections.abc import AsyncGenerator, Callable, Collection
+from contextlib import aclosing
+from heapq import merge
 
 from bkctl.inspection.incomplete import LedgerSample
 from bkctl.metadata.ledgers import LedgerResult
@@ -37,7 +39,7 @@ class SettledLedgers:
 
     async def scan(
         self, store: MetadataStore, running: frozenset[BookieId], stray: Callable[[str], None], *, skip: bool
-    ) -> AsyncIterator[list[LedgerResult]]:
+    ) -> AsyncGenerator[list[LedgerResult]]:
         """Scan like `LedgerManager.scan`. With `skip`, leave out the settled ledgers if that is safe.
 
         `running` are the bookies that respond, and the one that is to stop.
@@ -47,16 +49,20 @@ class SettledLedgers:
         marked = (
             {i async for group in store.underreplication.list_marked() for i in group} if known else set()
         )
-        ids = array("q")
-        async for listed in store.ledgers.ranges(stray):
+        skipped, read = array("q"), array("q")
+
+        def select(listed: list[LedgerId]) -> list[LedgerId]:
             settled = set(known[bisect_left(known, listed[0]) : bisect_right(known, listed[-1])])
             settled -= marked.intersection(listed)
             settled.discard(listed[-1])  # the newest ledger shows how many bookies a new one needs
-            async for group in store.ledgers.read_many([i for i in listed if i not in settled]):
-                settled.update(i for i, found in group if self._settles(i, found, running))
+            skipped.extend(i for i in listed if i in settled)
+            return [i for i in listed if i not in settled]
+
+        async with aclosing(store.ledgers.scan(stray, select=select)) as groups:
+            async for group in groups:
+                read.extend(i for i, found in group if self._settles(i, found, running))
                 yield group
-            ids.extend(i for i in listed if i in settled)
-        self._ids, self._running = ids, running
+        self._ids, self._running = array("q", merge(skipped, read)), running
 
     def _settles(self, ledger_id: LedgerId, metadata: object, running: frozenset[BookieId]) -> bool:
         """Add a ledger to the sample, and return whether it is settled."""

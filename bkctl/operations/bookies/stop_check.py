@@ -6,10 +6,9 @@ requests to its bookies. Other reserved bookies count as stopping too, and then 
 restart do not apply.
 """
 
-import asyncio
 from collections import Counter
-from collections.abc import AsyncIterator, Callable, Mapping
-from contextlib import asynccontextmanager
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from contextlib import aclosing, asynccontextmanager
 from dataclasses import dataclass, field, replace
 from functools import partial
 from itertools import starmap
@@ -26,7 +25,10 @@ from bkctl.errors import (
     NoSuchLedgerOnMetadataServerError,
     NotFoundError,
 )
+from bkctl.formats.underreplication import UnderreplicatedLedger
 from bkctl.inspection.incomplete import LedgerSample, find_incomplete_bookies, may_lack_entries
+from bkctl.metadata.api import ITEMS_AT_ONCE
+from bkctl.metadata.ledgers import LedgerResult
 from bkctl.metadata.store import MetadataStore
 from bkctl.operations.bookies.common import notify_stray
 from bkctl.operations.bookies.probe import require_disk_progress, require_response
@@ -47,10 +49,10 @@ from bkctl.quorum.stop_safety import (
 )
 from bkctl.replicas.checker import LIST_TIMEOUT_MS, ReplicaLister
 from bkctl.runtime.connection_errors import strip_bookie_prefix
-from bkctl.runtime.tasks import map_concurrently
+from bkctl.runtime.tasks import ConcurrentMap, map_concurrently, together
 from bkctl.types import BookieId, LedgerId, LedgerMetadata, MetadataState
 
-_BOOKIES_AT_ONCE = 32
+_GROUPS_AT_ONCE = 32  # of the scan, while bookies are asked about their ledgers
 _TIMEOUT_MS = 3_000
 _NO_BOOKIES: frozenset[BookieId] = frozenset()
 
@@ -69,6 +71,7 @@ REASONS = {  # in the order in which they are reported
 }
 
 _Findings = tuple[StopFinding, ...]
+_Examined = tuple[LedgerId, LedgerMetadata | BkctlError, _Findings | None]
 
 
 @dataclass(frozen=True, slots=True)
@@ -170,7 +173,7 @@ class _Scan:
     unresponsive: Mapping[BookieId, str]  # registered, but not part of `scenario`
     pool: BookiePool
     evidence: StopEvidence | None  # None if the registrations are trusted
-    writers_only: bool
+    writers_of: Sequence[LedgerId] | None
     incomplete: frozenset[BookieId] = frozenset()  # these are queried for each ledger
     concerns: Callable[[int], bool] | None = None  # selects the ledgers to check
     sample: LedgerSample = field(default_factory=LedgerSample)  # of the remaining bookies
@@ -250,20 +253,20 @@ async def check_stop(
     reserved: frozenset[BookieId] | None = None,
     settled: SettledLedgers | None = None,
     concerns: Callable[[int], bool] | None = None,
-    writers_only: bool = False,
+    writers_of: Sequence[LedgerId] | None = None,
     permanent: bool = False,
 ) -> StopCheck:
     """Run the check that `BookKeeperAdmin.check_stop` describes.
 
     A caller that is about to reserve the bookies passes the others in maintenance as `reserved`, and verifies
     them afterwards. `settled` carries knowledge from one check of a single bookie's restart to the next.
-    With `concerns`, only those ledgers are checked, and with `writers_only`, only the open ones. With
-    `permanent`, the replicas are not expected to return, so another bookie must list each of their entries.
+    With `concerns`, only those ledgers are checked, and with `writers_of`, only the writers of those ledgers.
+    With `permanent`, the replicas are not expected to return, so another bookie must list each of their
+    entries.
     """
     advisory = reserved is None
     if reserved is None:
-        await store.tree.sync(store.root)
-        reserved = frozenset(await store.maintenance.active())
+        reserved = frozenset((await store.maintenance.snapshot())[0])
         if for_restart and not stopping <= reserved:
             await _warn_of_rereplication(store, stopping, progress)
     reserved -= stopping
@@ -273,11 +276,13 @@ async def check_stop(
     except CorruptDataError as error:
         raise MetadataUnreachableError(f"the bookies could not be listed: {error}") from error
     proof = Proof.LIST if permanent else Proof.QUORUM
-    scenario = replace(scenario, hosts=await _read_hosts(store, scenario), proof=proof)
+    contacted = _NO_BOOKIES if trust_registration else scenario.left
+    hosts, _ = await together(_read_hosts(store, scenario), store.addresses.prefetch(contacted))
+    scenario = replace(scenario, hosts=hosts, proof=proof)
     async with open_evidence(store, credentials, scenario, probe=not trust_registration) as opened:
         scenario, pool, down = opened.scenario, opened.pool, dict(opened.unresponsive)
         evidence = None if trust_registration else opened
-        new_scan = partial(_Scan, scenario, for_restart, listed_max, down, pool, evidence, writers_only)
+        new_scan = partial(_Scan, scenario, for_restart, listed_max, down, pool, evidence, writers_of)
         scan = new_scan(_NO_BOOKIES, concerns)
         try:
             await _scan_ledgers(store, scan, progress, settled)
@@ -316,8 +321,10 @@ async def _warn_of_rereplication(
 ) -> None:
     """Warn if autorecovery would treat a restarting bookie as lost at once, which is its default."""
     manager = store.underreplication
-    enabled = await manager.disabled_stat() is None and await manager.auditor() is not None
-    if enabled and not await manager.lost_bookie_delay_s():
+    disabled, auditor, delay_s = await together(
+        manager.disabled_stat(), manager.auditor(), manager.lost_bookie_delay_s()
+    )
+    if disabled is None and auditor is not None and not delay_s:
         notify(
             progress,
             "autorecovery re-replicates the ledgers of a stopped bookie; before the restart:"
@@ -331,9 +338,9 @@ async def _read_scenario(
     """Read the registrations. Raises NotFoundError for a bookie that the cluster does not know."""
     listed = await store.registration.sets()
     registered, writable = listed.registered, listed.writable - listed.readonly
-    for bookie_id in sorted(stopping - registered):
-        if await store.cookies.read_bytes(bookie_id) is None:
-            raise NotFoundError(f"no bookie {bookie_id}; see 'bkctl bookie list'")
+    absent = stopping - registered
+    if unknown := absent.difference(await store.cookies.read_many(sorted(absent))):
+        raise NotFoundError(f"no bookie {min(unknown)}; see 'bkctl bookie list'")
     return StopScenario(stopping | reserved, registered, writable, reserved)
 
 
@@ -358,7 +365,7 @@ async def _find_unresponsive(
             return strip_bookie_prefix(str(error), bookie_id)
         return ""
 
-    found = zip(bookies, await map_concurrently(reason, bookies, _BOOKIES_AT_ONCE), strict=True)
+    found = zip(bookies, await map_concurrently(reason, bookies, ITEMS_AT_ONCE), strict=True)
     return {bookie_id: why for bookie_id, why in found if why}
 
 
@@ -367,49 +374,58 @@ async def _scan_ledgers(
 ) -> None:
     """Add all ledgers to `scan`. After MetadataStoreError or CorruptDataError, some were not checked."""
     any_marked = await store.underreplication.any_marked()
-
-    async def query(ledger_id: LedgerId, metadata: LedgerMetadata) -> _Findings | BkctlError:
-        try:
-            missing = _NO_BOOKIES
-            if _names_any(metadata, scan.scenario.stopping):
-                missing = await _marked_missing(store, ledger_id) if any_marked else frozenset()
-                missing |= await _still_incomplete(scan, ledger_id, metadata)
-            return await _assess_with_evidence(store, scan, ledger_id, metadata, missing)
-        except MetadataStoreError:
-            raise
-        except BkctlError as error:
-            return error
-
     stray, scenario = partial(notify_stray, progress), scan.scenario
-    if settled is None:
+    if scan.writers_of is not None:
+        groups = store.ledgers.read_many(scan.writers_of)
+    elif settled is None:
         groups = store.ledgers.scan(stray)
     else:
         running = scenario.left | (scenario.stopping - scenario.reserved)
         groups = settled.scan(store, running, stray, skip=scan.for_restart)
+    examine = partial(_examine, store, scan, any_marked=any_marked)
     with report_step(progress, "ledgers", None) as update:
-        async for every in groups:
-            group = every if scan.concerns is None else [each for each in every if scan.concerns(each[0])]
-            if scan.writers_only:
-                group = [
-                    (i, m)
-                    for i, m in group
-                    if isinstance(m, LedgerMetadata) and m.state is MetadataState.OPEN
-                ]
-            affected = {
-                ledger_id: found
-                for ledger_id, found in group
-                if isinstance(found, LedgerMetadata)
-                and (_names_any(found, scenario.stopping) or takes_scarce_spare(found, scenario))
-                and (any_marked or scan.incomplete or scan.needs_evidence(found))
-            }
-            results = await asyncio.gather(*starmap(query, affected.items()))
-            queried = dict(zip(affected, results, strict=True))
-            for ledger_id, found in group:
-                result = queried.get(ledger_id)
-                read, findings = (result, None) if isinstance(result, BkctlError) else (found, result)
-                if not isinstance(read, NoSuchLedgerOnMetadataServerError):  # deleted since it was listed
-                    scan.add(ledger_id, read, findings)
-            update(scan.ledgers, f"{scan.ledgers:,} checked, {scan.blocking:,} block")
+        async with aclosing(groups), ConcurrentMap(examine, groups, _GROUPS_AT_ONCE) as examined:
+            async for group in examined:
+                for ledger_id, read, findings in group:
+                    if not isinstance(read, NoSuchLedgerOnMetadataServerError):  # deleted since it was listed
+                        scan.add(ledger_id, read, findings)
+                update(scan.ledgers, f"{scan.ledgers:,} checked, {scan.blocking:,} block")
+
+
+async def _examine(
+    store: MetadataStore, scan: _Scan, group: list[LedgerResult], *, any_marked: bool
+) -> list[_Examined]:
+    """Return the ledgers that the scan covers, with the findings of those that needed requests."""
+    scenario = scan.scenario
+    if scan.concerns is not None:
+        group = [each for each in group if scan.concerns(each[0])]
+    if scan.writers_of is not None:
+        group = [(i, m) for i, m in group if isinstance(m, LedgerMetadata) and m.state is MetadataState.OPEN]
+    affected = {
+        ledger_id: found
+        for ledger_id, found in group
+        if isinstance(found, LedgerMetadata)
+        and (_names_any(found, scenario.stopping) or takes_scarce_spare(found, scenario))
+        and (any_marked or scan.incomplete or scan.needs_evidence(found))
+    }
+    markers = dict(await store.underreplication.read_markers([*affected])) if any_marked else {}
+
+    async def query(ledger_id: LedgerId, metadata: LedgerMetadata) -> _Examined:
+        try:
+            missing = _NO_BOOKIES
+            if _names_any(metadata, scenario.stopping):
+                if isinstance(marker := markers.get(ledger_id, UnderreplicatedLedger()), CorruptDataError):
+                    return ledger_id, marker, None
+                missing = frozenset(map(BookieId, marker.replicas))
+                missing |= await _still_incomplete(scan, ledger_id, metadata)
+            return ledger_id, metadata, await _assess_with_evidence(store, scan, ledger_id, metadata, missing)
+        except MetadataStoreError:
+            raise
+        except BkctlError as error:
+            return ledger_id, error, None
+
+    queried = dict(zip(affected, await together(*starmap(query, affected.items())), strict=True))
+    return [queried.get(ledger_id) or (ledger_id, found, None) for ledger_id, found in group]
 
 
 async def _assess_with_evidence(
@@ -424,19 +440,17 @@ async def _assess_with_evidence(
     found = assess_stop(metadata, scenario, missing, for_restart=scan.for_restart)
     if evidence is not None and (spare := evidence.find_needed_spare(metadata, scenario)):
         found = spare, *found
-    if evidence is None or scan.writers_only or any(each.reason is StopRisk.LAST_COPY for each in found):
+    if (
+        evidence is None
+        or scan.writers_of is not None
+        or any(each.reason is StopRisk.LAST_COPY for each in found)
+    ):
         return found
     last_copy = await evidence.find_last_copy(ledger_id, metadata, missing, for_restart=scan.for_restart)
     if last_copy is None:
         return found
     await store.ledgers.read(ledger_id)  # fails if the entries are gone because the ledger was deleted
     return last_copy, *found
-
-
-async def _marked_missing(store: MetadataStore, ledger_id: LedgerId) -> frozenset[BookieId]:
-    """Return the bookies that the ledger's under-replication marker names. Raises CorruptDataError."""
-    marker = await store.underreplication.read_marker(ledger_id)
-    return frozenset() if marker is None else frozenset(map(BookieId, marker.replicas))
 
 
 async def _still_incomplete(

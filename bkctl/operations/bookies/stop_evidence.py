@@ -37,10 +37,11 @@ from bkctl.replicas.reader import BATCH_BYTES, NO_RESPONSE
 from bkctl.replicas.sampling import ReplicaSampler
 from bkctl.runtime.batches import batched
 from bkctl.runtime.connection_errors import strip_bookie_prefix
+from bkctl.runtime.tasks import together
 from bkctl.types import INVALID_ENTRY_ID, BookieId, EntryId, LedgerId, LedgerMetadata, MetadataState
 
 _IN_FLIGHT_S = 1.0  # for the newest adds to reach the rest of their write sets
-_REQUESTS_PER_BOOKIE = 16
+_REQUESTS_PER_BOOKIE = 64
 _READERS_PER_BOOKIE = 4
 _ENTRIES_PER_BATCH = 2_000
 
@@ -139,10 +140,9 @@ class StopEvidence:
         if metadata.closed:
             return metadata.last_entry_id, True
         last = metadata.last_segment
-        ends = {
-            b: await self._last_entry(ledger_id, b) for b in last.ensemble if b in self.scenario.registered
-        }
-        reported = {bookie_id: end for bookie_id, end in ends.items() if end is not None}
+        members = [bookie_id for bookie_id in last.ensemble if bookie_id in self.scenario.registered]
+        ends = zip(members, await together(*(self._last_entry(ledger_id, b) for b in members)), strict=True)
+        reported = {bookie_id: end for bookie_id, end in ends if end is not None}
         highest = EntryId(max([last.first_entry_id - 1, *reported.values()]))
         return highest, not may_hide_entries(metadata, self.scenario, reported)
 

@@ -6,6 +6,7 @@ Neither check fences a writer or changes a ledger.
 import asyncio
 from collections import Counter, deque
 from collections.abc import AsyncGenerator, AsyncIterable, AsyncIterator, Awaitable, Callable, Sequence
+from contextlib import aclosing
 from dataclasses import dataclass, field
 from functools import partial
 
@@ -18,6 +19,7 @@ from bkctl.inspection.verify import EntrySample as EntrySample  # exported with 
 from bkctl.inspection.verify import LedgerVerification, VerificationScope, VerificationState, verify_ledger
 from bkctl.metadata.store import MetadataStore
 from bkctl.operations.bookies.common import find_unknown_bookies
+from bkctl.operations.bookies.move_window import ledgers_at_once
 from bkctl.operations.bookies.recover import find_affected_ledgers, require_known
 from bkctl.operations.progress import ProgressCallback, report_step
 from bkctl.replicas.fragments import LedgerFragment
@@ -209,12 +211,16 @@ async def check_replication(
 ) -> AsyncGenerator[list[ReplicationCheck]]:
     """Yield the results in batches, for the given ledgers or for all that are marked as under-replicated."""
 
-    async def given() -> AsyncIterator[list[LedgerId]]:
+    async def given() -> AsyncGenerator[list[LedgerId]]:
         yield ledger_ids or []
 
-    async with replication_components(client, ReplicationThrottle(0)) as parts:
-        async for group in client.metadata.underreplication.list_marked() if ledger_ids is None else given():
-            for batch in batched(group, _CHECKS_AT_ONCE):
+    store = client.metadata
+    async with (
+        replication_components(client, ReplicationThrottle(0)) as parts,
+        aclosing(store.underreplication.list_marked() if ledger_ids is None else given()) as groups,
+    ):
+        async for group in groups:
+            for batch in batched(group, ledgers_at_once(store, _CHECKS_AT_ONCE)):
                 yield await asyncio.gather(*(_check_ledger(parts, ledger_id, clear) for ledger_id in batch))
 
 

@@ -6,6 +6,7 @@ from bkctl.formats.underreplication import Check
 from bkctl.metadata.underreplication import Underreplication
 from bkctl.monitoring.snapshot import Snapshot
 from bkctl.monitoring.under_replication import describe_replication, describe_space, under_replicated
+from bkctl.runtime.tasks import map_concurrently, together
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,25 +60,34 @@ class AutorecoveryStatus:
 
 async def read_status(markers: Underreplication, snapshot: Snapshot) -> AutorecoveryStatus:
     """Return the status, based on `snapshot` and on an exact count of the markers."""
-    auditor, since_ms = await markers.auditor() or (None, None)
-    count = sum([len(ledger_ids) async for ledger_ids in markers.list_marked()])
+
+    async def count_markers() -> int:
+        return sum([len(ledger_ids) async for ledger_ids in markers.list_marked()])
+
+    count, (elected, disabled, delay_s, locked), times = await together(
+        count_markers(),
+        together(markers.auditor(), markers.disabled_stat(), markers.lost_bookie_delay_s(), markers.locked()),
+        map_concurrently(markers.last_check_ms, Check, len(Check)),
+    )
+    auditor, since_ms = elected or (None, None)
+    checked_ms = dict(zip(Check, times, strict=True))
     if (replication := snapshot.replication.value) is not None:
         replication = replace(replication, mark_count=count, complete=True)
         snapshot = replace(snapshot, replication=replace(snapshot.replication, value=replication))
     found = under_replicated(snapshot)
     return AutorecoveryStatus(
-        enabled=await markers.disabled_stat() is None,
+        enabled=disabled is None,
         running=auditor is not None,
         auditor=auditor,
         auditor_since_ms=since_ms,
-        lost_bookie_delay_s=await markers.lost_bookie_delay_s(),
+        lost_bookie_delay_s=delay_s,
         underreplicated=None if found is None else found.ledgers,
         underreplicated_complete=found is not None and found.complete,
         marked_ledgers=count,
-        ledgers_in_work=len(await markers.locked()),
-        all_checked_ms=await markers.last_check_ms(Check.ALL_LEDGERS),
-        placement_checked_ms=await markers.last_check_ms(Check.PLACEMENT),
-        replicas_checked_ms=await markers.last_check_ms(Check.REPLICAS),
+        ledgers_in_work=len(locked),
+        all_checked_ms=checked_ms[Check.ALL_LEDGERS],
+        placement_checked_ms=checked_ms[Check.PLACEMENT],
+        replicas_checked_ms=checked_ms[Check.REPLICAS],
         summary=describe_replication(snapshot),
         fullest_bookie=snapshot.space_forecast.fullest_bookie,
         absorbs_loss=snapshot.space_forecast.absorbs_loss,

@@ -45,9 +45,10 @@ async def _create_at_version_0(tree: Any, path: str, data: bytes, *_version: Any
     return 0
 
 
-async def _delete_cookie(store, bookie_id, cookie, _progress) -> bool:
-    await store.cookies.delete(bookie_id, cookie.version)
-    return True
+async def _delete_cookies(store, cookies, _progress) -> set:
+    for bookie_id, cookie in cookies.items():
+        await store.cookies.delete(bookie_id, cookie.version)
+    return set()
 
 
 async def _check_then_take_offline(self, bookie_id, path):
@@ -139,7 +140,7 @@ MUTANTS = [
     Mutant(
         "O11",
         "a decommission does not scan the ledgers again after it has deleted the cookie",
-        lambda: patch.object(decommission, "delete_cookie_unless_needed", _delete_cookie),
+        lambda: patch.object(decommission, "delete_cookies_unless_needed", _delete_cookies),
         "undo and a decommission",
         400,
     ),

@@ -1,7 +1,8 @@
 """`bkctl autorecovery list`: lists the ledgers that are marked as under-replicated."""
 
 import sys
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
+from contextlib import aclosing
 from typing import TYPE_CHECKING, Annotated
 
 import typer
@@ -22,8 +23,9 @@ from bkctl.types import BookieId, LedgerId, LedgerMetadata
 
 if TYPE_CHECKING:
     from bkctl.metadata.store import MetadataStore
-    from bkctl.metadata.underreplication import ScannedMarker, Underreplication
+    from bkctl.metadata.underreplication import ReplicationLock, ScannedMarker
 
+_BATCHES_AT_ONCE = 16
 _REASONS = ("bookie_lost", "bookies_back", "placement")
 
 _COLUMNS = [
@@ -87,8 +89,7 @@ async def _count(uri: str, bookie: BookieId | None) -> int:
 
 
 async def _list(uri: str, bookie: BookieId | None, *, count: bool) -> None:
-    import asyncio
-
+    from bkctl.runtime.tasks import ConcurrentMap, together
     from bkctl.streams.owners import stream_owners
 
     options = global_options()
@@ -105,21 +106,30 @@ async def _list(uri: str, bookie: BookieId | None, *, count: bool) -> None:
     )
     async with metadata_store(uri) as store:
         await warn_if_unknown(store, bookie, show_notice)
-        marks, there = store.underreplication, (await store.registration.sets()).registered
-        locks = await marks.locks()
+        marks = store.underreplication
+        sets, held, any_marked = await together(store.registration.sets(), marks.locks(), marks.any_marked())
+        there, locks = sets.registered, {lock.ledger_id: lock for lock in held}
         processes = await marks.processes() if locks else []
         names = {process.session: process.bookie_id for process in processes if process.session}
-        workers = {lock.ledger_id: names.get(lock.session) or lock.holder for lock in locks}
-        streams = await stream_owners(store.tree, store.root) if await marks.any_marked() else {}
-        async for ledger_ids in marks.list_marked():
-            found = await marks.read_markers(ledger_ids)
-            rows = await asyncio.gather(*(_row(marks, each, workers.get(each[0]), there) for each in found))
+        streams = await stream_owners(store.tree, store.root) if any_marked else {}
+
+        async def read(ledger_ids: list[LedgerId]) -> list[Row]:
+            rows = [
+                _row(each, locks.get(each[0]), names, there) for each in await marks.read_markers(ledger_ids)
+            ]
             wanted = [row for row in rows if bookie is None or bookie in row["missing"]]
             owners = await _owners(store, [row["ledger_id"] for row in wanted])
             owners |= {i: {"owner": streams[i].text, "topic": None} for i in owners if i in streams}
-            writer.write({**row, **owners[row["ledger_id"]]} for row in wanted)
-            if writer.full:
-                break
+            return [{**row, **owners[row["ledger_id"]]} for row in wanted]
+
+        async with (
+            aclosing(marks.list_marked()) as marked,
+            ConcurrentMap(read, marked, _BATCHES_AT_ONCE) as batches,
+        ):
+            async for batch in batches:
+                writer.write(batch)
+                if writer.full:
+                    break
     writer.end()
 
 
@@ -133,22 +143,21 @@ async def _owners(store: "MetadataStore", ledger_ids: list[LedgerId]) -> dict[Le
     return found
 
 
-async def _row(
-    marks: "Underreplication", found: "ScannedMarker", worker_id: str | None, there: Collection[str]
+def _row(
+    found: "ScannedMarker", lock: "ReplicationLock | None", names: Mapping[int, str], there: Collection[str]
 ) -> Row:
     ledger_id, mark = found
     if isinstance(mark, CorruptDataError):
         note(str(mark))
         unknown = dict.fromkeys(("marked", "worker", "worker_id", "locked", "reason"))
         return {"ledger_id": ledger_id, "missing": [], **unknown}
-    holder = await marks.lock_holder(ledger_id) if worker_id is not None else None
     return {
         "ledger_id": ledger_id,
         "missing": list(mark.replicas),
         "marked": None if mark.ctime_ms is None else iso_time(mark.ctime_ms),
-        "worker": holder and holder[0],
-        "worker_id": holder and worker_id,
-        "locked": holder and iso_time(holder[1]),
+        "worker": lock and lock.holder,
+        "worker_id": lock and (names.get(lock.session) or lock.holder),
+        "locked": lock and iso_time(lock.since_ms),
         "reason": _reason(mark.replicas, there),
     }
 

@@ -1,6 +1,7 @@
 """`bkctl autorecovery workers`: shows the replication workers, their ledgers, and which seem stuck."""
 
 from collections.abc import Sequence
+from contextlib import aclosing
 from typing import TYPE_CHECKING, Annotated
 
 import typer
@@ -69,10 +70,12 @@ def workers(
 
 async def _found(uri: str, stuck_ms: int) -> tuple[list[Row], bool, int | None]:
     """Return the workers, whether autorecovery is on, and since when the oldest ledger has waited."""
+    from bkctl.runtime.tasks import together
+
     async with metadata_store(uri) as store:
         marks = store.underreplication
-        is_on = await marks.disabled_stat() is None
-        processes, locks = await marks.processes(), await marks.locks()
+        disabled, processes, locks = await together(marks.disabled_stat(), marks.processes(), marks.locks())
+        is_on = disabled is None
         waiting_ms = await _waiting_since_ms(store, {lock.ledger_id for lock in locks})
         since_ms = waiting_ms if is_on else None
         rows = classify_workers(processes, locks, since_ms, now_ms(), stuck_ms)
@@ -82,10 +85,11 @@ async def _found(uri: str, stuck_ms: int) -> tuple[list[Row], bool, int | None]:
 async def _waiting_since_ms(store: "MetadataStore", locked: set[int]) -> int | None:
     """Return since when a marked ledger has had no worker, or None if there is no such ledger."""
     marks, found = store.underreplication, []
-    async for ledger_ids in marks.list_marked():
-        found += [ledger_id for ledger_id in ledger_ids if ledger_id not in locked]
-        if len(found) >= _MARKS_READ_MAX:
-            break
+    async with aclosing(marks.list_marked()) as batches:
+        async for ledger_ids in batches:
+            found += [ledger_id for ledger_id in ledger_ids if ledger_id not in locked]
+            if len(found) >= _MARKS_READ_MAX:
+                break
     read = await marks.read_markers(found[:_MARKS_READ_MAX])
     time_ms = now_ms()
     times = [marker.ctime_ms or time_ms for _, marker in read if not isinstance(marker, CorruptDataError)]

@@ -47,6 +47,8 @@ def why_readonly(bookies: Bookies = None, conf: ConfFile = None) -> None:
 async def _rows(uri: str, bookies: Sequence[str] | None, conf: Path | None) -> list[Row]:
     from bkctl.config.bookie import load_bookie_settings
     from bkctl.formats import bookie_id as bookie_id_format
+    from bkctl.metadata.api import ITEMS_AT_ONCE
+    from bkctl.runtime.tasks import map_concurrently
 
     settings = None if conf is None else load_bookie_settings(conf, {})
     local = None if settings is None else resolve_own_bookie_id(settings)
@@ -57,9 +59,12 @@ async def _rows(uri: str, bookies: Sequence[str] | None, conf: Path | None) -> l
             wanted.append(local)
         named = bool(wanted)
         rows: list[Row] = []
-        for bookie_id in wanted or sort_for_output(sets.readonly):
+        shown = wanted or sort_for_output(sets.readonly)
+        reasons = await map_concurrently(
+            lambda each: _reasons(store, uri, each, sets.state_of(each)), shown, ITEMS_AT_ONCE
+        )
+        for bookie_id, found in zip(shown, reasons, strict=True):
             state = sets.state_of(bookie_id)
-            found = await _reasons(store, uri, bookie_id, state)
             if not found:  # the bookie reports that it accepts adds, so the registration was out of date
                 state, found = "rw", [_row(None, None, "bookie")] if named else []
             elif found[0]["source"] == "bookie":  # its registration may not say read-only yet
