@@ -218,6 +218,20 @@ class LedgerManager:
                     ]
                     await asyncio.sleep(0)
 
+    async def read_versioned(
+        self, ledger_ids: Sequence[LedgerId]
+    ) -> AsyncGenerator[tuple[LedgerId, Versioned[LedgerMetadata] | MetadataSerializationError]]:
+        """Yield those of a few hundred ledgers that exist, as `read` returns them or with its error."""
+        nodes = await read_nodes(self._tree, ledger_paths(self._root, self._manager, ledger_ids))
+        for pairs in batched(zip(ledger_ids, nodes, strict=True), _DECODES_PER_ITERATION):
+            await asyncio.sleep(0)
+            for ledger_id, node in pairs:
+                if node is not None:
+                    try:
+                        yield ledger_id, Versioned(self._decoded(ledger_id, node), node.stat.version)
+                    except MetadataSerializationError as error:
+                        yield ledger_id, error
+
     def _found(self, ledger_id: LedgerId, node: Node | None) -> LedgerResult:
         if node is None:
             return ledger_id, _no_such_ledger(ledger_id)

@@ -395,7 +395,9 @@ class BookieServer:
         await disks.stale_ledgers.retain_reused(self.guard, self.retained)
         await self.labels.update(self.guard)
         await self.disk_checks.mark_dirty()
-        if self.settings.check_first_adds:
+        if self.settings.check_first_adds and disks.preboot.scan is not None:
+            self.known_fences.adopt(disks.preboot.scan)
+        elif self.settings.check_first_adds:
             context.tasks.spawn(self._startup_scan.run())
             await self._startup_scan.wait_for_newest()
         if self.scrubber is not None:  # before the first read, which must not deny an unrepaired entry

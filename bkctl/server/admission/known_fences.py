@@ -49,6 +49,21 @@ class OldLedgers:
                 self._lasts.append(ledger_id)
 
 
+class CompleteScan:
+    """The evidence from an ascending scan of all ledgers that another step of the start has made."""
+
+    def __init__(self, bookie_id: BookieId) -> None:
+        self.old = OldLedgers()
+        self.open: set[LedgerId] = set()
+        self._bookie_id = bookie_id
+
+    def add(self, ledger_id: LedgerId, metadata: LedgerMetadata | None) -> None:
+        """Record a ledger, whose `metadata` is None if it is corrupt."""
+        self.old.extend([ledger_id])
+        if metadata is not None and accepts_writer(metadata, self._bookie_id):
+            self.open.add(ledger_id)
+
+
 class KnownFences:
     """The evidence that `startup_scan` has gathered. `old` is None until its listing is complete."""
 
@@ -57,6 +72,11 @@ class KnownFences:
         self._bookie_id = bookie_id
         self._storage = storage
         self._open: set[LedgerId] = set()
+
+    def adopt(self, scan: CompleteScan) -> None:
+        """Use a scan that began after startup, which makes `startup_scan` unnecessary."""
+        self.old = scan.old
+        self._open |= scan.open
 
     def note_metadata(self, ledger_id: LedgerId, metadata: LedgerMetadata) -> None:
         """Record metadata that was current at some time after startup.

@@ -9,6 +9,8 @@ import asyncio
 import logging
 from array import array
 from collections.abc import Sequence
+from contextlib import aclosing
+from itertools import islice
 
 from bkctl.errors import BkctlError
 from bkctl.metadata.api import SessionState
@@ -17,7 +19,7 @@ from bkctl.metadata.store import MetadataStore
 from bkctl.runtime.backoff import Backoff
 from bkctl.runtime.batches import batched
 from bkctl.runtime.rate_limiter import RateLimiter
-from bkctl.runtime.tasks import wait_for
+from bkctl.runtime.tasks import for_each, wait_for
 from bkctl.runtime.text import count_of
 from bkctl.server.admission.known_fences import KnownFences, OldLedgers
 from bkctl.types import LedgerId, LedgerMetadata
@@ -26,6 +28,7 @@ log = logging.getLogger(__name__)
 
 _NEWEST_LEDGERS = 20_000  # are read without the rate limit
 _BATCH_LEDGERS = 500
+_NEWEST_BATCHES_AT_ONCE = 4
 _START_DELAY_S_MAX = 1.0
 _RETRY_S, _RETRY_S_MAX = 0.25, 10.0
 
@@ -48,12 +51,13 @@ class StartupScan:
         """Scan the ledgers once, however long the store is unavailable."""
         self._store.tree.on_session(self._count_lost_session)
         ledger_ids = await self._list_with_retries()
-        for number, batch in enumerate(batched(map(LedgerId, reversed(ledger_ids)), _BATCH_LEDGERS)):
-            if number * _BATCH_LEDGERS >= _NEWEST_LEDGERS:
-                self._has_read_newest.set()
-                await self.limiter.acquire(len(batch))
-            await self._read_with_retries(batch)
+        batches = batched(map(LedgerId, reversed(ledger_ids)), _BATCH_LEDGERS)
+        newest = islice(batches, _NEWEST_LEDGERS // _BATCH_LEDGERS)
+        await for_each(self._read_with_retries, newest, _NEWEST_BATCHES_AT_ONCE)
         self._has_read_newest.set()
+        for batch in batches:
+            await self.limiter.acquire(len(batch))
+            await self._read_with_retries(batch)
         log.info("checked which of %s are open", count_of(len(ledger_ids), "ledger"))
 
     def _count_lost_session(self, state: SessionState) -> None:
@@ -92,10 +96,11 @@ class StartupScan:
         """Record the ledgers' metadata. Return False if a lost session has interrupted that."""
         lost_sessions = self._lost_sessions
         await self._store.tree.sync(self._store.root)
-        async for group in self._store.ledgers.read_many(ledger_ids):
-            if self._lost_sessions != lost_sessions:
-                return False
-            for ledger_id, found in group:
-                if isinstance(found, LedgerMetadata):
-                    self._fences.note_metadata(ledger_id, found)
+        async with aclosing(self._store.ledgers.read_many(ledger_ids)) as groups:
+            async for group in groups:
+                if self._lost_sessions != lost_sessions:
+                    return False
+                for ledger_id, found in group:
+                    if isinstance(found, LedgerMetadata):
+                        self._fences.note_metadata(ledger_id, found)
         return True

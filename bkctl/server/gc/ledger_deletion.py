@@ -29,6 +29,7 @@ _DELETIONS_MAX = 50_000  # ledgers deleted per checkpoint, which bounds the pend
 # Pause after a deletion that scans a full write cache, which takes 3 to 17 ms. A request needs several event
 # loop iterations, and would otherwise wait for one deletion in each.
 _AFTER_CACHE_S = 0.005
+_DELETIONS_PER_ITERATION = 32  # of the event loop
 
 
 class LedgerDeletion:
@@ -249,3 +250,5 @@ class LedgerDeletion:
             await self._checkpoint()
         elif is_cached:
             await asyncio.sleep(_AFTER_CACHE_S)
+        elif self._counters.deleted_ledgers % _DELETIONS_PER_ITERATION == 0:
+            await asyncio.sleep(0)

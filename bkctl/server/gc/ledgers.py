@@ -6,7 +6,7 @@ In case of doubt, nothing is garbage. Invariants:
    is checked before and after the listing, and before each deletion.
 2. The listing is complete, or an error aborts the pass. An empty listing is not trusted in an old cluster
    that has no instance id.
-3. Each unlisted ledger is then looked up individually, and is garbage only if it does not exist. If it does
+3. Each unlisted ledger is then looked up by its path, and is garbage only if it does not exist. If it does
    exist, it was restored meanwhile, and is kept. If the store still does not list it, the pass is aborted.
 4. A ledger that has moved to other bookies is garbage only if they have its entries (see `replica_check`),
    and neither its metadata nor its replication lock changed during that verification.
@@ -23,12 +23,11 @@ In case of doubt, nothing is garbage. Invariants:
 Source: upstream ScanAndCompareGarbageCollector, which trusts the listing unless verifyMetadataOnGC is set.
 """
 
-import asyncio
 import logging
 import zlib
 from array import array
 from collections.abc import AsyncGenerator, Iterator, Mapping, Sequence
-from contextlib import AsyncExitStack, aclosing
+from contextlib import aclosing
 from dataclasses import dataclass
 from itertools import compress
 
@@ -47,7 +46,9 @@ from bkctl.formats.underreplication import lock_path
 from bkctl.metadata.deletion_pause import are_deletions_paused
 from bkctl.metadata.flat_store import create_missing_parents
 from bkctl.metadata.recreation import recreation_counts
+from bkctl.metadata.scan import read_nodes
 from bkctl.runtime.rate_limiter import RateLimiter
+from bkctl.runtime.tasks import for_each
 from bkctl.server.gc.clearance import ClearanceCheck
 from bkctl.server.gc.copy_watch import CopyWatch
 from bkctl.server.gc.removals import Removal, Removals
@@ -95,8 +96,11 @@ class GarbagePlan:
         return np.concatenate((*self._garbage, self._local[self._passed :]))
 
 
-_READS_BEGUN_MAX = 32  # starting this many reads takes 1 ms, or 3 ms on a busy machine
+_LOCKED_MAX = 32  # starting this many requests takes 1 ms, or 3 ms on a busy machine
+_GROUP_LEDGERS_MAX = 256  # share their bulk reads and their final check
 _LOCKED_BYTES_MAX = 64 << 20  # small ledgers are verified together, so that they share one durable record
+
+_Ledgers = dict[LedgerId, Versioned[LedgerMetadata]]
 
 log = logging.getLogger(__name__)
 
@@ -160,8 +164,8 @@ class GarbageLedgerFinder:
     async def read_pause(self) -> bool:
         """Update and return `is_paused`."""
         # A lagging server may miss a new pause, or a ledger that was just restored.
-        await self._store.tree.sync(self._store.root)
-        self.is_paused = await are_deletions_paused(self._store.tree, self._store.root)
+        tree, root = self._store.tree, self._store.root
+        self.is_paused = await tree.after_sync(root, lambda: are_deletions_paused(tree, root))
         return self.is_paused
 
     async def find_missing(self, local: NDArray[np.int64]) -> NDArray[np.int64]:
@@ -189,15 +193,14 @@ class GarbageLedgerFinder:
         """Give each of these ledgers a grace period for its latest deletion, or none if it exists again."""
         absent, fingerprints = array("q"), array("q")
         for group in self._groups(ledger_ids):
+            await self._reads.acquire(2)
             found = await self._deletion_fingerprints(group)
-            await self._reads.acquire()
-            async for results in self._store.ledgers.read_many(group):
-                for ledger_id, result in results:
-                    if isinstance(result, NoSuchLedgerOnMetadataServerError):
-                        absent.append(ledger_id)
-                        fingerprints.append(found[ledger_id])
-                    else:
-                        self._removals.deleted.cancel(ledger_id)
+            for ledger_id, exists in zip(group, await self._exist(group), strict=True):
+                if exists:
+                    self._removals.deleted.cancel(ledger_id)
+                else:
+                    absent.append(ledger_id)
+                    fingerprints.append(found[ledger_id])
         self._removals.deleted.begin(absent, fingerprints, now_s())
 
     async def deleted(
@@ -214,6 +217,7 @@ class GarbageLedgerFinder:
         restored: set[LedgerId] = set()
         try:
             for group in self._groups(garbage):
+                await self._reads.acquire(len(group))  # first, so that the checks are recent at the deletion
                 self._removals.set_pending(Removal.DELETION_PENDING, group)
                 if await self.read_pause():
                     return
@@ -225,17 +229,18 @@ class GarbageLedgerFinder:
 
     async def _find_restored(self, group: list[LedgerId]) -> list[LedgerId]:
         """Return the ledgers that exist again. Raises CorruptDataError if a new listing omits one too."""
-        restored = list(compress(group, await asyncio.gather(*map(self._exists, group))))
+        restored = list(compress(group, await self._exist(group)))
         if not restored:
             return []
         unlisted = set(restored)
-        async for ledger_ids in self._store.ledgers.ranges(first=restored[0]):
-            unlisted.difference_update(ledger_ids)
-            if not unlisted:
-                break
+        async with aclosing(self._store.ledgers.ranges(first=restored[0])) as batches:
+            async for ledger_ids in batches:
+                unlisted.difference_update(ledger_ids)
+                if not unlisted:
+                    break
         for ledger_id in restored:
             self._removals.deleted.cancel(ledger_id)
-            if ledger_id in unlisted and await self._exists(ledger_id):
+            if ledger_id in unlisted and await self._store.ledgers.exists(ledger_id):
                 raise CorruptDataError(f"ledger {ledger_id} is in the metadata store, which did not list it")
         return restored
 
@@ -247,7 +252,6 @@ class GarbageLedgerFinder:
         return group
 
     async def _deletion_fingerprints(self, ledger_ids: list[LedgerId]) -> dict[LedgerId, int]:
-        await self._reads.acquire()
         counts = await recreation_counts(self._store.tree, self._store.root, ledger_ids)
         return {i: self._fingerprint(i, count) for i, count in zip(ledger_ids, counts, strict=True)}
 
@@ -279,7 +283,8 @@ class GarbageLedgerFinder:
         check = ClearanceCheck(self._deletions, self._storage, replicas, self._reads)
         await self._guard.verify()
         for group in self._groups(ledger_ids):
-            for ledger_id, exists in zip(group, await asyncio.gather(*map(self._exists, group)), strict=True):
+            await self._reads.acquire(len(group))
+            for ledger_id, exists in zip(group, await self._exist(group), strict=True):
                 await check.examine(ledger_id, exists=exists)
             await self._guard.verify()
         return await check.finish(), check.obstacle
@@ -292,13 +297,13 @@ class GarbageLedgerFinder:
         handed_off, returned = self._guard.history.handed_off, []
         if not handed_off.size:
             return
-        for ledger_id in np.intersect1d(handed_off, local, assume_unique=True).tolist():
-            found = await self._read_closed(ledger_id)
-            if found is None or not all(self._bookie_id in each.ensemble for each in found.value.segments):
-                continue
-            count = found.value.last_entry_id + 1
-            if (await held_entries(self._storage, ledger_id)).searchsorted(count) == count:
-                returned.append(ledger_id)
+        for group in self._groups(np.intersect1d(handed_off, local, assume_unique=True)):
+            await self._reads.acquire(len(group))
+            for ledger_id, found in (await self._read_closed(group)).items():
+                if all(self._bookie_id in each.ensemble for each in found.value.segments):
+                    count = found.value.last_entry_id + 1
+                    if (await held_entries(self._storage, ledger_id)).searchsorted(count) == count:
+                        returned.append(ledger_id)
         if returned:
             await self._deletions.forget_handed_off(np.array(returned, np.int64))
 
@@ -310,9 +315,10 @@ class GarbageLedgerFinder:
             return lengths
         await self._guard.verify()
         for group in self._groups(local):
-            found = await asyncio.gather(*map(self._elsewhere, group))
-            for ledger_id, each in zip(group, found, strict=True):
-                if each is None:
+            await self._reads.acquire(len(group))
+            found = await self._elsewhere(group)
+            for ledger_id in group:
+                if (each := found.get(ledger_id)) is None:
                     self._removals.moved.cancel(ledger_id)
                 else:
                     lengths[ledger_id] = each.value.length
@@ -332,7 +338,7 @@ class GarbageLedgerFinder:
         obstacles: dict[LedgerId, str] = {}
         if self._peers is not None:
             check = ReplicaCheck(self._storage, self._peers, self._replica_bytes)
-            for batch in _batches(moved, min(self._rate.reads_at_once, _READS_BEGUN_MAX)):
+            for batch in _batches(moved, min(self._rate.reads_at_once, _LOCKED_MAX)):
                 async with aclosing(self._verified(batch, check, obstacles, grace_s)) as verified:
                     async for ledger_id in verified:
                         yield ledger_id
@@ -356,27 +362,32 @@ class GarbageLedgerFinder:
     ) -> AsyncGenerator[LedgerId, None]:
         """Lock, verify and record `ledger_ids`, and yield those that may be deleted."""
         self._removals.set_pending(Removal.HAND_OFF_PENDING, ledger_ids)
-        verified: dict[LedgerId, Versioned[LedgerMetadata]] = {}
-        async with AsyncExitStack() as locks:
-            for ledger_id in ledger_ids:
-                if not await self._store.underreplication.lock(ledger_id, str(self._bookie_id)):
-                    continue
-                locks.push_async_callback(self._unlock, ledger_id)
-                found = await self._elsewhere(ledger_id)
-                if found is None or not self._has_move_expired(ledger_id, found.version, grace_s):
+        verified: _Ledgers = {}
+        locked: list[LedgerId] = []
+
+        async def lock(ledger_id: LedgerId) -> None:
+            if await self._store.underreplication.lock(ledger_id, str(self._bookie_id)):
+                locked.append(ledger_id)
+
+        await self._reads.acquire(3 * len(ledger_ids))  # one read before the verification, and two after it
+        try:
+            await for_each(lock, ledger_ids, _LOCKED_MAX, finish_started=True)
+            for ledger_id, found in (await self._elsewhere(sorted(locked))).items():
+                if not self._has_move_expired(ledger_id, found.version, grace_s):
                     continue
                 obstacle = await self._cut_off_entries(ledger_id, found.value) or await check.obstacle(
                     ledger_id, found.value, is_unfinished=await self.copies.is_unfinished(ledger_id)
                 )
                 if obstacle:
                     obstacles[ledger_id] = obstacle
-                elif await self._is_unchanged(ledger_id, found):
+                else:
                     verified[ledger_id] = found
-            if verified:
+            if verified := await self._unchanged(verified):
                 await self._deletions.record_handed_off([*verified])
-            for ledger_id, found in verified.items():
-                if await self._is_unchanged(ledger_id, found):
-                    yield ledger_id
+            for ledger_id in await self._unchanged(verified):
+                yield ledger_id
+        finally:
+            await for_each(self._unlock, locked, _LOCKED_MAX, finish_started=True)
 
     def _has_move_expired(self, ledger_id: LedgerId, version: int, grace_s: float | None) -> bool:
         fingerprint = self._fingerprint(ledger_id, version)
@@ -395,51 +406,54 @@ class GarbageLedgerFinder:
             return ""
         return f"it was restored, and this bookie has entries after its end, up to {held[-1]}"
 
-    async def _is_unchanged(self, ledger_id: LedgerId, before: Versioned[LedgerMetadata]) -> bool:
-        """Return whether the node is unchanged, this session has its lock, and no pause has started."""
+    async def _unchanged(self, before: _Ledgers) -> _Ledgers:
+        """Return the unchanged ledgers whose lock this session holds, or none if a pause has started."""
         tree, root = self._store.tree, self._store.root
-        if await self.read_pause():
-            return False
-        now = await self._elsewhere(ledger_id)
-        lock = await tree.exists(lock_path(root, ledger_id))
+        if not before or await self.read_pause():
+            return {}
+        now = await self._elsewhere([*before])
+        locks = await read_nodes(tree, [lock_path(root, ledger_id) for ledger_id in now])
         await self._guard.verify()
-        return (
-            now == before
-            and now is not None
-            and now.value.created_ms == before.value.created_ms
+        return {
+            ledger_id: found
+            for (ledger_id, found), lock in zip(now.items(), locks, strict=True)
+            if found == before[ledger_id]
+            and found.value.created_ms == before[ledger_id].value.created_ms
             and lock is not None
-            and lock.owner == tree.session_id
-        )
+            and lock.stat.owner == tree.session_id
+        }
 
     def _groups(self, ledger_ids: NDArray[np.int64]) -> Iterator[list[LedgerId]]:
-        """Split the ids into groups that are read concurrently, all started in one event loop iteration."""
-        size = min(self._rate.reads_at_once, _READS_BEGUN_MAX)
+        """Split the ids into groups that are read together, and that use at most a second of the rate."""
+        size = int(max(1, min(self._rate.reads_at_once, self._rate.reads_per_second, _GROUP_LEDGERS_MAX)))
         for first in range(0, len(ledger_ids), size):
             yield ledger_ids[first : first + size].tolist()
 
-    async def _exists(self, ledger_id: LedgerId) -> bool:
-        """Return whether the ledger exists. A failed read would leave reference cycles, so none is made."""
-        await self._reads.acquire()
-        return await self._store.ledgers.exists(ledger_id)
+    async def _exist(self, ledger_ids: list[LedgerId]) -> list[bool]:
+        """Return whether each ledger exists, even if its metadata is corrupt."""
+        return [
+            not isinstance(found, NoSuchLedgerOnMetadataServerError)
+            async for group in self._store.ledgers.read_many(ledger_ids)
+            for _, found in group
+        ]
 
-    async def _read_closed(self, ledger_id: LedgerId) -> Versioned[LedgerMetadata] | None:
-        """Return the metadata, or None unless the ledger exists, is readable and is closed."""
-        await self._reads.acquire()
-        try:
-            found = await self._store.ledgers.read(ledger_id)
-        except NoSuchLedgerOnMetadataServerError:
-            return None
-        except MetadataSerializationError as exc:
-            log.warning("ledger %d is kept: its metadata cannot be read: %s", ledger_id, exc)
-            return None
-        return found if found.value.closed else None
+    async def _read_closed(self, ledger_ids: list[LedgerId]) -> _Ledgers:
+        """Return the ledgers that exist, are readable and are closed."""
+        closed: _Ledgers = {}
+        async for ledger_id, found in self._store.ledgers.read_versioned(ledger_ids):
+            if isinstance(found, MetadataSerializationError):
+                log.warning("ledger %d is kept: its metadata cannot be read: %s", ledger_id, found)
+            elif found.value.closed:
+                closed[ledger_id] = found
+        return closed
 
-    async def _elsewhere(self, ledger_id: LedgerId) -> Versioned[LedgerMetadata] | None:
-        """Return the metadata if the ledger is closed and none of its ensembles includes this bookie."""
-        found = await self._read_closed(ledger_id)
-        if found is None or any(self._bookie_id in segment.ensemble for segment in found.value.segments):
-            return None
-        return found
+    async def _elsewhere(self, ledger_ids: list[LedgerId]) -> _Ledgers:
+        """Return the closed ledgers of which no ensemble includes this bookie."""
+        return {
+            ledger_id: found
+            for ledger_id, found in (await self._read_closed(ledger_ids)).items()
+            if not any(self._bookie_id in segment.ensemble for segment in found.value.segments)
+        }
 
     async def _unlock(self, ledger_id: LedgerId) -> None:
         try:

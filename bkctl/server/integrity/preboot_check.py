@@ -31,6 +31,7 @@ from bkctl.formats.small_files import LogMark
 from bkctl.metadata.ledgers import LedgerManager
 from bkctl.metadata.store import MetadataStore
 from bkctl.runtime.text import count_of
+from bkctl.server.admission.known_fences import CompleteScan
 from bkctl.server.identity import CookieValidation, stamp_cookies
 from bkctl.server.integrity.unclean_shutdown import may_have_lost_unsynced
 from bkctl.storage.directory_storage import DirectoryStorage
@@ -160,6 +161,9 @@ class PreBootCheck:
     Nothing else may use `storage` meanwhile. If data may have been lost, the storage is flagged for an
     integrity check. Every coroutine may raise MetadataStoreError or CorruptDataError if the metadata store is
     unusable, and OSError if a disk fails.
+
+    Attributes:
+        scan: What the last scan of all ledgers has shown about their fences, if there was one.
     """
 
     def __init__(
@@ -171,6 +175,7 @@ class PreBootCheck:
         stale: Mapping[Path, str],
     ) -> None:
         """`stale` gives the reason for each `current` directory that has gone back in time."""
+        self.scan: CompleteScan | None = None
         self._stale = stale
         self._settings = settings
         self._bookie_id = bookie_id
@@ -267,8 +272,10 @@ class PreBootCheck:
         """Check every ledger that `loss` affects, and return how many may have been stored here."""
         started_s = logged_s = time.monotonic()
         read = noted = 0
+        scan, session_id = CompleteScan(self._bookie_id), self._store.tree.session_id
         async for ledger_id, metadata in read_all_ledgers(self._store.ledgers):
             read += 1
+            scan.add(ledger_id, metadata)
             if loss.concerns(ledger_id):
                 action = LossAction.FENCED if metadata is None else loss_action_for(metadata, self._bookie_id)
                 noted += action is not LossAction.NOTHING
@@ -281,6 +288,8 @@ class PreBootCheck:
                 log.info(
                     "pre-boot check: scanned %d ledgers so far, %d may have been stored here", read, noted
                 )
+        # The server of a new session may lag behind the sync with which the scan began.
+        self.scan = scan if self._store.tree.session_id == session_id else None
         await run_in(self._pool, _make_durable, self._storage, noted > 0, on_cancel=Cancel.ABANDON)
         took_s = time.monotonic() - started_s
         found = (

@@ -10,7 +10,7 @@ import pytest
 from bkctl.errors import RefusedError
 from bkctl.operations import BookKeeperAdmin, DecommissionResult, Notice, Progress
 from bkctl.operations.bookies import decommission, evacuation
-from bkctl.operations.bookies.recover import delete_cookie_unless_needed
+from bkctl.operations.bookies.recover import delete_cookies_unless_needed
 from bkctl.types import LedgerId
 from tests.support.maintenance import reserve
 from tests.support.module_time import shorten_sleeps
@@ -78,11 +78,11 @@ async def test_a_bookie_that_returns_during_the_last_scan_gets_its_cookie_back(
     cluster: SmallCluster, monkeypatch: pytest.MonkeyPatch, only_if_down: bool, reason: str
 ) -> None:
     async def delete_and_return(*arguments: Any) -> bool:
-        deleted = await delete_cookie_unless_needed(*arguments)
+        deleted = await delete_cookies_unless_needed(*arguments)
         cluster.store("available/b", b"")
         return deleted
 
-    monkeypatch.setattr(decommission, "delete_cookie_unless_needed", delete_and_return)
+    monkeypatch.setattr(decommission, "delete_cookies_unless_needed", delete_and_return)
     async with await BookKeeperAdmin.connect(cluster.uri) as admin:
         with pytest.raises(RefusedError, match=reason):
             await admin.decommission(await admin.plan_decommission("b", only_if_down=only_if_down))
