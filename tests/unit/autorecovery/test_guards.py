@@ -83,17 +83,16 @@ async def test_a_silent_bookie_leaves_a_ledger_unchecked_but_a_deleted_ledger_ne
         assert await check.check_ledgers([kept, deleted]) == [kept]
 
 
-async def test_the_ledger_check_waits_while_autorecovery_is_disabled(monkeypatch):
+async def test_the_ledger_check_waits_while_autorecovery_is_disabled():
     cluster = FakeCluster(3)
     ledger_id = await cluster.closed_ledger()
     async with cluster.client() as client:
-        disabled_stat = AsyncMock()
-        monkeypatch.setattr(type(client.metadata.underreplication), "disabled_stat", disabled_stat)
+        await client.metadata.underreplication.set_enabled(on=False)
         check, checker = _check_with_a_silent_bookie(client)
         checking = asyncio.create_task(check.check_ledgers([ledger_id]))
         await asyncio.sleep(60)
         assert checker.check.await_count == 0
-        disabled_stat.return_value = None
+        await client.metadata.underreplication.set_enabled(on=True)
         await checking
         assert checker.check.await_count == 1
 
