@@ -29,13 +29,15 @@ class CookieManager:
 
     async def read(self, bookie_id: BookieId) -> "Versioned[Cookie] | None":
         """Return a bookie's cookie, or None if it has none. Raises CorruptDataError."""
+        stored = await self.read_bytes(bookie_id)
+        return None if stored is None else Versioned(self.decode(bookie_id, stored.value), stored.version)
+
+    def decode(self, bookie_id: BookieId, data: bytes) -> "Cookie":
+        """Decode the stored bytes of a bookie's cookie. Raises CorruptDataError."""
         from bkctl.formats import cookie as cookie_format
 
-        stored = await self.read_bytes(bookie_id)
-        if stored is None:
-            return None
         try:
-            return Versioned(cookie_format.decode(stored.value), stored.version)
+            return cookie_format.decode(data)
         except CorruptDataError as exc:
             raise CorruptDataError(f"{self._path(bookie_id)}: {exc}") from exc
 

@@ -175,14 +175,13 @@ def _identity(settings: "BookieSettings", otherwise: str | None) -> str:
 async def _list(uri: str) -> list[Row]:
     async with metadata_store(uri) as store:
         rows: list[Row] = []
-        for bookie_id in await store.cookies.list():
+        for bookie_id, stored in (await store.cookies.read_many(await store.cookies.list())).items():
             try:
-                cookie = await store.cookies.read(bookie_id)
+                cookie = store.cookies.decode(bookie_id, stored.value)
             except CorruptDataError as error:
                 rows.append({"bookie_id": bookie_id, "error": str(error)})
-                continue
-            if cookie is not None:
-                rows.append(_cookie_row(cookie.value) | {"bookie_id": bookie_id})
+            else:
+                rows.append(_cookie_row(cookie) | {"bookie_id": bookie_id})
         return rows
 
 

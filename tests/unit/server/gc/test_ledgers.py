@@ -60,17 +60,18 @@ async def test_a_ledger_that_returns_during_a_collection_is_an_error_only_if_unl
         for ledger_id in (restored, deleted):
             await w.store.ledgers.delete(ledger_id)
         ledgers = w.server.store.ledgers
-        exists = ledgers.exists
+        read_many = ledgers.read_many
 
         async def no_ranges(**_):
             yield []
 
-        async def undo_first(ledger_id):
-            if ledger_id == restored and not await exists(restored):
+        async def undo_first(ledger_ids):
+            if restored in ledger_ids and not await ledgers.exists(restored):
                 await w.store.tree.create(path, node.data, parents=True)
-            return await exists(ledger_id)
+            async for group in read_many(ledger_ids):
+                yield group
 
-        monkeypatch.setattr(ledgers, "exists", undo_first)
+        monkeypatch.setattr(ledgers, "read_many", undo_first)
         if not is_listed:
             monkeypatch.setattr(ledgers, "ranges", no_ranges)
         error = await w.collect()
@@ -78,7 +79,7 @@ async def test_a_ledger_that_returns_during_a_collection_is_an_error_only_if_unl
         assert w.held() == ({restored} if is_listed else {restored, deleted})
 
 
-@pytest.mark.parametrize("step", ["children", "exists"], ids=["listing", "second lookup"])
+@pytest.mark.parametrize("step", ["children", "get_many"], ids=["listing", "second lookup"])
 async def test_nothing_is_deleted_if_the_store_is_wiped_during_a_collection(
     tmp_path: Path, step: str
 ) -> None:
@@ -87,11 +88,11 @@ async def test_nothing_is_deleted_if_the_store_is_wiped_during_a_collection(
         tree, root = w.server.store.tree, w.store.root
         original, trigger = (
             getattr(tree, step),
-            root if step == "children" else w.store.ledgers._path(ledger_id),
+            root if step == "children" else [w.store.ledgers._path(ledger_id)],
         )
         await w.store.ledgers.delete(ledger_id)
 
-        async def wiped(path: str, *arguments: Any) -> Any:
+        async def wiped(path: str | list[str], *arguments: Any) -> Any:
             if path == trigger and await w.store.cookies.list():
                 await w.store.tree.delete(f"{root}/cookies/{ME}", ANY_VERSION)
             return await original(path, *arguments)
