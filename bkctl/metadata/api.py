@@ -294,6 +294,9 @@ class MetadataTree(abc.ABC):
     async def sync(self, path: str) -> None:
         """Ensure that later reads in this session see everything that was committed before the call."""
 
+    def expect_scan(self) -> None:  # noqa: B027 # most drivers have nothing to prepare
+        """Announce that many nodes will be read soon, so that the driver can prepare in the background."""
+
     async def in_order(self, *reads: Callable[[], Awaitable[T]]) -> list[T]:
         """Return the results of reads, of which the store executes each after the one before.
 

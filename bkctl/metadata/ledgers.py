@@ -334,6 +334,7 @@ class LedgerManager:
             MetadataLostError: the cluster has been deleted or replaced.
             CorruptDataError: there is a stray node, and `stray` is not set.
         """
+        self._tree.expect_scan()
         # One sync suffices, because a session's reads never go back in time.
         _, top = await self._tree.after_sync(
             self._root, lambda: together(self._require_same_cluster(), self._list_root())

@@ -52,7 +52,7 @@ class Pace:
         self._window_bytes = _WINDOW_BYTES_FIRST
         self._adjustments = 0
         self._samples_s: list[float] = []  # of requests that were sent after the last adjustment
-        self._used_bytes = 0  # the peak of `requested_bytes` since then
+        self._received_bytes = 0  # since then
 
     @property
     def round_trip_s(self) -> float:
@@ -73,16 +73,16 @@ class Pace:
         """Measure anew, because the next connection may lead to another server."""
         self._round_trip_s, self._window_bytes = math.inf, min(self.window_bytes, _WINDOW_BYTES_FIRST)
 
-    async def measure(self, request: Awaitable[R], size_bytes: int) -> R:
-        """Await a request of a scan, and adjust the window to its response time."""
+    async def measure(self, request: Awaitable[tuple[R, int]], expected_bytes: int) -> R:
+        """Await a request, which returns a result and its size, and adjust the window to its response time."""
         loop = asyncio.get_running_loop()
         sent_s, adjustments = loop.time(), self._adjustments
-        self.requested_bytes += size_bytes
-        self._used_bytes = max(self._used_bytes, self.requested_bytes)
+        self.requested_bytes += expected_bytes
         try:
-            result = await request
+            result, size_bytes = await request
         finally:
-            self.requested_bytes -= size_bytes
+            self.requested_bytes -= expected_bytes
+        self._received_bytes += max(size_bytes, _REQUEST_BYTES_MIN)
         self.responded_s = loop.time()
         elapsed_s = self.responded_s - sent_s
         if self._round_trip_s == math.inf:  # only a driver may lower it, because a wrapper may have a cache
@@ -97,9 +97,9 @@ class Pace:
         window, prompt_s = self.window_bytes, self._round_trip_s * _TOLERANCE
         wanted = 2 * window if elapsed_s <= prompt_s else window * prompt_s / elapsed_s + _WINDOW_BYTES_MIN
         # A window that is not in use has not been shown to fit, so it does not grow.
-        self._window_bytes = int(min(wanted, max(window, 2 * self._used_bytes), WINDOW_BYTES_MAX))
+        self._window_bytes = int(min(wanted, max(window, 2 * self._received_bytes), WINDOW_BYTES_MAX))
         self._adjustments += 1
-        self._samples_s, self._used_bytes = [], 0
+        self._samples_s, self._received_bytes = [], 0
 
 
 class Listing(NamedTuple):
@@ -140,11 +140,12 @@ async def scan_keys(
                 start += len(batch)
                 yield batch, len(batch) * node_bytes
 
-    async def read(batch: Sequence[T]) -> list[tuple[T, Node | None]]:
+    async def read(batch: Sequence[T]) -> tuple[list[tuple[T, Node | None]], int]:
         nonlocal node_bytes
         nodes = await tree.get_many(paths_of(batch))
-        node_bytes = max(size_of(nodes) // len(nodes), node_bytes // 2)
-        return list(zip(batch, nodes, strict=True))
+        size_bytes = size_of(nodes)
+        node_bytes = max(size_bytes // len(nodes), node_bytes // 2)
+        return list(zip(batch, nodes, strict=True)), size_bytes
 
     if not isinstance(keys, AsyncIterable) and len(keys) <= _BATCH_NODES:  # one request needs no tasks
         if keys:
@@ -171,14 +172,14 @@ async def scan_children(
         async for path in parents if isinstance(parents, AsyncIterable) else _each(parents):
             yield path, (recent_count if count_of is None else count_of(path)) * _NAME_BYTES
 
-    async def read(path: str) -> Listing:
+    async def read(path: str) -> tuple[Listing, int]:
         nonlocal recent_count
         try:
             names, stat = await tree.children(path)
         except NoNodeError:
-            return Listing(path, [], None)
+            return Listing(path, [], None), 0
         recent_count = max(len(names), recent_count // 2)
-        return Listing(path, names, stat)
+        return Listing(path, names, stat), len(names) * _NAME_BYTES
 
     async with aclosing(sized()) as requests, _pipeline(tree.pace, read, requests) as listings:
         async for listing in listings:
@@ -191,7 +192,7 @@ def size_of(nodes: Sequence[Node | None]) -> int:
 
 
 def _pipeline(
-    pace: Pace, read: Callable[[T], Awaitable[R]], requests: AsyncIterable[tuple[T, int]]
+    pace: Pace, read: Callable[[T], Awaitable[tuple[R, int]]], requests: AsyncIterable[tuple[T, int]]
 ) -> ConcurrentMap[tuple[T, int], R]:
     """Return the map that calls `read` for each request, which is an argument and its expected bytes."""
     own_bytes = 0

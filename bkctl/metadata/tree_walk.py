@@ -41,6 +41,7 @@ class TreeWalk:
         outline: Outline | None = None,
     ) -> None:
         self._tree, self._arrange, self._outline = tree, arrange, outline
+        tree.expect_scan()
 
     async def nodes(
         self, paths: Sequence[str] | AsyncIterable[Sequence[str]], levels: float = math.inf

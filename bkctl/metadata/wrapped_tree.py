@@ -109,6 +109,9 @@ class WrappedTree(MetadataTree):
     async def sync(self, path: str) -> None:
         await self._tree.sync(path)
 
+    def expect_scan(self) -> None:
+        self._tree.expect_scan()
+
     async def in_order(self, *reads: Callable[[], Awaitable[T]]) -> list[T]:
         return await self._tree.in_order(*reads)
 

@@ -25,11 +25,18 @@ from bkctl.metadata.drivers.session import READS_PER_ITERATION, Change
 from bkctl.metadata.drivers.validation import ancestors, check_multi, check_path, check_write, parent_and_name
 from bkctl.metadata.drivers.zookeeper_connection import Peer
 from bkctl.metadata.drivers.zookeeper_errors import NO_RESPONSE, NOT_EXECUTED, translate_error
-from bkctl.metadata.drivers.zookeeper_multi_read import NODES_MIN, MultiRead, next_count, supports_multi_read
+from bkctl.metadata.drivers.zookeeper_multi_read import (
+    NODES_MAX,
+    NODES_MIN,
+    MultiRead,
+    next_count,
+    supports_multi_read,
+)
 from bkctl.metadata.drivers.zookeeper_session import ZooKeeperSession, session_number
 from bkctl.metadata.retry import STORE_UNAVAILABLE
 from bkctl.runtime import running_time
 from bkctl.runtime.backoff import Backoff
+from bkctl.runtime.batches import batched
 from bkctl.runtime.tasks import together
 
 T = TypeVar("T")
@@ -91,6 +98,7 @@ class ZooKeeperTree(ZooKeeperSession):
     """Implements the node operations of `MetadataTree` on a ZooKeeper session."""
 
     _version_check: "tuple[Peer, asyncio.Task[bool]] | None" = None  # of the latest connection that needed it
+    _version_due_s = 0.0  # until then, reads wait for that check
     _multi_read_rejected = False
     _multi_read_count = NODES_MIN
     _retries = 0  # later requests may overtake one that is retried
@@ -109,6 +117,10 @@ class ZooKeeperTree(ZooKeeperSession):
         return _node(data, stat)
 
     async def get_many(self, paths: Sequence[str]) -> list[Node | None]:
+        if (count := self._multi_read_count) + NODES_MIN <= len(paths) <= NODES_MAX:
+            # A scan's batch takes one round trip, even while multi-reads are still small.
+            parts = await together(*map(self.get_many, batched(paths, count)))
+            return [node for part in parts for node in part]
         for path in paths:
             check_path(path)
         try:
@@ -126,7 +138,7 @@ class ZooKeeperTree(ZooKeeperSession):
     async def _get_in_bulk(self, paths: Sequence[str]) -> list[Node | None]:
         """Read the nodes with multi-reads until one fails, and return those that were read before."""
         nodes: list[Node | None] = []
-        if (client := self._client) is None or (peer := await self._multi_read_peer(client)) is None:
+        if (client := self._client) is None or (peer := await self._multi_read_peer()) is None:
             return nodes
         while len(nodes) < len(paths):
             count = self._multi_read_count
@@ -143,22 +155,34 @@ class ZooKeeperTree(ZooKeeperSession):
             nodes += found
         return nodes
 
-    async def _multi_read_peer(self, client: KazooClient) -> Peer | None:
-        """Return the connected server if it is known to support multi-reads."""
-        if self._multi_read_rejected or self._state is not SessionState.CONNECTED:
+    def expect_scan(self) -> None:
+        self._check_version()
+
+    def _check_version(self) -> "tuple[Peer, asyncio.Task[bool]] | None":
+        """Return the check of the connected server, after starting it if necessary."""
+        if self._client is None or self._multi_read_rejected or self._state is not SessionState.CONNECTED:
             return None
-        peer: Peer = client.handler.peer
-        if self._version_check is not None and self._version_check[0] is peer:
-            check = self._version_check[1]
-        else:
+        peer: Peer = self._client.handler.peer
+        if self._version_check is None or self._version_check[0] is not peer:
             if self._version_check is not None:
                 self._version_check[1].cancel()
             timeout_s = self._session_timeout_ms / 1000
-            check = asyncio.create_task(supports_multi_read(peer, self._access, timeout_s))
-            self._version_check = peer, check
-            await asyncio.wait([check], timeout=min(_VERSION_WAIT_S, timeout_s / 4))
-        if self._rate.is_limited:  # single reads would take much longer than the check
-            await asyncio.wait([check], timeout=self._session_timeout_ms / 1000 / 4)
+            self._version_check = (
+                peer,
+                asyncio.create_task(supports_multi_read(peer, self._access, timeout_s)),
+            )
+            # With a rate limit, single reads would take much longer than the check.
+            wait_s = min(math.inf if self._rate.is_limited else _VERSION_WAIT_S, timeout_s / 4)
+            self._version_due_s = asyncio.get_running_loop().time() + wait_s
+        return self._version_check
+
+    async def _multi_read_peer(self) -> Peer | None:
+        """Return the connected server if it is known to support multi-reads."""
+        if (started := self._check_version()) is None:
+            return None
+        peer, check = started
+        if not check.done() and (left_s := self._version_due_s - asyncio.get_running_loop().time()) > 0:
+            await asyncio.wait([check], timeout=left_s)
         return peer if check.done() and not check.cancelled() and check.result() else None
 
     async def _get_pipelined(self, paths: Sequence[str]) -> list[Node | None]:

@@ -19,7 +19,7 @@ from bkctl.runtime import resolver, running_time
 from bkctl.security.zookeeper_access import ZooKeeperAccess
 
 NODES_MIN = 16  # in the first request; fewer nodes are not worth a request for the server's version
-_NODES_MAX = 128  # as many as single reads may be in flight, so the server buffers no more than for those
+NODES_MAX = 128  # a larger request would keep the server's other clients waiting for longer
 _REQUEST_BYTES_MAX = 32 << 10  # far below jute.maxbuffer, beyond which a server closes the connection
 _RESPONSE_BYTES = 512 << 10  # the target size of a response: half the default of jute.maxbuffer
 
@@ -65,7 +65,7 @@ def next_count(nodes: Sequence[Node | None], count: int) -> int:
     small ones. That is harmless, because neither the server nor kazoo applies jute.maxbuffer to responses.
     """
     largest = max([len(node.data) for node in nodes if node is not None], default=0)
-    return max(1, min(2 * count, _NODES_MAX, _RESPONSE_BYTES // (largest + _NODE_OVERHEAD_BYTES)))
+    return max(1, min(2 * count, NODES_MAX, _RESPONSE_BYTES // (largest + _NODE_OVERHEAD_BYTES)))
 
 
 class MultiRead:
