@@ -74,7 +74,7 @@ class Pace:
         self._round_trip_s, self._window_bytes = math.inf, min(self.window_bytes, _WINDOW_BYTES_FIRST)
 
     async def measure(self, request: Awaitable[tuple[R, int]], expected_bytes: int) -> R:
-        """Await a request, which returns a result and its size, and adjust the window to its response time."""
+        """Await a request, which returns a result and its size, and adjust the window."""
         loop = asyncio.get_running_loop()
         sent_s, adjustments = loop.time(), self._adjustments
         self.requested_bytes += expected_bytes

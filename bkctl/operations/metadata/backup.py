@@ -15,18 +15,17 @@ from bkctl.formats.ledger_path import ManagerType
 from bkctl.formats.log_segment import Truncation
 from bkctl.formats.metadata_backup import STREAMS, Head, StoredNode, order
 from bkctl.formats.service_uri import ServiceUri
-from bkctl.metadata.api import MetadataTree, Node
+from bkctl.metadata.api import ITEMS_AT_ONCE, MetadataTree, Node
 from bkctl.metadata.cluster import read_instance_id
 from bkctl.metadata.copying import relocate_node
 from bkctl.metadata.maintenance import MaintenanceManager, delay_path
+from bkctl.metadata.scan import read_nodes
 from bkctl.metadata.shard_check import ShardCheck
 from bkctl.metadata.tree_walk import walk_nodes
 from bkctl.operations.metadata.nodes import NodeSubject
-from bkctl.runtime.tasks import map_concurrently
-from bkctl.streams.discovery import HOME, find_namespaces, read_outline, read_stream
+from bkctl.runtime.tasks import map_concurrently, together
+from bkctl.streams.discovery import HOME, find_namespaces, read_outline, read_streams
 from bkctl.streams.owners import segments_in
-
-_STREAM_CONCURRENCY = 32
 
 
 class BackupSource(NamedTuple):
@@ -51,11 +50,15 @@ class BackupSource(NamedTuple):
 
 async def read_live_backup(tree: MetadataTree, uri: ServiceUri, manager: ManagerType) -> BackupSource:
     """Return the cluster as a backup whose `nodes` walks the store."""
-    await tree.sync(uri.root)
-    instance_id = await read_instance_id(tree, uri.root)
-    namespaces, unsearched = await find_namespaces(tree, uri.root)
+    instance_id, (namespaces, unsearched), stat = await tree.after_sync(
+        uri.root,
+        lambda: together(
+            read_instance_id(tree, uri.root),
+            find_namespaces(tree, uri.root),
+            tree.exists(f"{uri.root}/INSTANCEID"),
+        ),
+    )
     now = datetime.fromtimestamp(time.time(), UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
-    stat = await tree.exists(f"{uri.root}/INSTANCEID")
     created_ms = None if stat is None else stat.ctime_ms
     head = Head(now, uri.root, manager, instance_id, uri.text, namespaces, created_ms=created_ms)
     in_streams: set[int] = set()
@@ -67,8 +70,8 @@ async def _walk(
     tree: MetadataTree, root: str, manager: ManagerType, namespaces: Sequence[str], stream_ledgers: set[int]
 ) -> AsyncIterator[StoredNode]:
     outline: dict[str, Node] = {}
-    for namespace in namespaces:
-        outline |= await read_outline(tree, root, namespace)
+    for nodes in await map_concurrently(partial(read_outline, tree, root), namespaces, ITEMS_AT_ONCE):
+        outline |= nodes
     streams = await _read_streams(tree, [path for path in outline if path.endswith(f"/{HOME}")])
     for saved in (outline, *streams.values()):
         segments = segments_in({path: node.data for path, node in saved.items()})
@@ -88,8 +91,7 @@ async def _walk(
 
 
 async def _read_streams(tree: MetadataTree, homes: Sequence[str]) -> dict[str, dict[str, Node]]:
-    streams = await map_concurrently(partial(read_stream, tree), homes, _STREAM_CONCURRENCY)
-    return dict(zip(homes, streams, strict=True))
+    return dict(zip(homes, await read_streams(tree, homes), strict=True))
 
 
 async def _reconcile_streams(
@@ -98,9 +100,9 @@ async def _reconcile_streams(
     """Return the saved nodes in order, without what was truncated or deleted while the ledgers were read."""
     nodes = dict(outline)
     changed = []
-    for home, saved in streams.items():
-        then, now = saved.get(f"{home}/ledgers"), await tree.exists(f"{home}/ledgers")
-        if then is not None and then.stat == now:
+    latest = await read_nodes(tree, [f"{home}/ledgers" for home in streams])
+    for (home, saved), now in zip(streams.items(), latest, strict=True):
+        if now is not None and now == saved.get(f"{home}/ledgers"):
             nodes |= saved
         else:
             changed.append(home)

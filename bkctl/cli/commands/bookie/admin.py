@@ -159,11 +159,11 @@ async def describe_running_bookie(store: "MetadataStore", bookie_id: BookieId) -
     from bkctl.admin.rpc.client import connect
     from bkctl.monitoring.disk_use import decode_disks
     from bkctl.operations.bookies.reload import decode_settings
+    from bkctl.runtime.tasks import together
 
     try:
         async with await connect(store.registration, bookie_id) as admin:
-            description = await admin.describe()
-            stats = await admin.stats()
+            description, stats = await together(admin.describe(), admin.stats())
     except NotFoundError:
         return {"admin": await _java_described(store, bookie_id)}
     except BkctlError as error:
