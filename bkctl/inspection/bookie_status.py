@@ -16,6 +16,7 @@ from bkctl.formats.entry import Digester
 from bkctl.formats.recovery_adds import RecoveryAdds
 from bkctl.formats.service_info import ADMIN_GRPC
 from bkctl.inspection.facts import BookieStatus, LacResponse, validate_metadata
+from bkctl.inspection.survey_batch import shared_read
 from bkctl.quorum.lac import NEGATIVE
 from bkctl.replicas.reader import NO_RESPONSE
 from bkctl.runtime.tasks import map_concurrently, together
@@ -60,7 +61,8 @@ async def query_bookies(
         return status
 
     sets, found = await together(
-        client.metadata.registration.sets(), map_concurrently(ask, dict.fromkeys(bookie_ids), BOOKIES_AT_ONCE)
+        shared_read(client, "registrations", client.metadata.registration.sets),
+        map_concurrently(ask, dict.fromkeys(bookie_ids), BOOKIES_AT_ONCE),
     )
     return {each.bookie_id: replace(each, registered=sets.state_of(each.bookie_id)) for each in found}
 

@@ -9,7 +9,6 @@ from collections.abc import Iterator
 from dataclasses import replace
 
 from bkctl.client.bookkeeper import BookKeeper
-from bkctl.client.factory import temporary_pool
 from bkctl.formats.entry_set import EntrySet
 from bkctl.formats.loss_record import LossRecord
 from bkctl.inspection.bookie_status import (
@@ -19,6 +18,7 @@ from bkctl.inspection.bookie_status import (
     read_valid_metadata,
 )
 from bkctl.inspection.facts import LacResponse, Replica, ReplicaSurvey, known_end
+from bkctl.inspection.survey_batch import list_pool
 from bkctl.monitoring.replica_map import segment_views
 from bkctl.quorum.gaps import Gap, GapFinder, Stripe
 from bkctl.quorum.schedule import RoundRobinSchedule
@@ -28,7 +28,6 @@ from bkctl.replicas.checker import (
     LedgerChecker,
     Sampling,
     StripeReport,
-    list_timeout_ms,
 )
 from bkctl.runtime.tasks import for_each
 from bkctl.types import BookieId, BookieIndex, LedgerId, LedgerMetadata
@@ -158,12 +157,7 @@ async def _survey_bookies(
             )
             replicas[position] = _apply_loss_record(replica, given_up)
 
-    async with temporary_pool(  # separate connections, so that a long list delays nothing else
-        client.metadata.registration.locate,
-        client.settings.connect_timeout_ms,
-        client.pool.credentials,
-        read_timeout_ms=list_timeout_ms(client.settings.read_timeout_ms, entries),
-    ) as lists:
+    async with list_pool(client, entries) as lists:
         checker = LedgerChecker(client, lists, backoff=SINGLE_CHECK)
         await for_each(survey, positions, _LONG_LISTS_AT_ONCE if is_long else BOOKIES_AT_ONCE)
     return replace(ledger, replicas=replicas)

@@ -2,13 +2,14 @@
 
 from collections.abc import Collection
 from dataclasses import replace
+from functools import partial
 from typing import NamedTuple
 
 from bkctl.client.bookkeeper import BookKeeper
 from bkctl.client.reachability import require_bookies
 from bkctl.errors import MetadataSerializationError
 from bkctl.formats.entry import Digester
-from bkctl.inspection.bookie_status import query_bookies
+from bkctl.inspection.bookie_status import BOOKIES_AT_ONCE, query_bookies
 from bkctl.inspection.diagnosis import DiagnosisCode, diagnose
 from bkctl.inspection.facts import (
     BookieStatus,
@@ -20,7 +21,9 @@ from bkctl.inspection.facts import (
     validate_metadata,
 )
 from bkctl.inspection.replicas import survey_bookie, survey_metadata
+from bkctl.inspection.survey_batch import shared_read
 from bkctl.metadata.decommissioned import first_decommissioned
+from bkctl.runtime.tasks import map_concurrently, together
 from bkctl.types import BookieId, LedgerId, LedgerMetadata
 
 _UNREADABLE = (DiagnosisCode.ENTRIES_LOST, DiagnosisCode.ENTRIES_UNREACHABLE)
@@ -53,7 +56,11 @@ async def check_restorable(
         return Restorability(str(error))
     if metadata.closed and metadata.last_entry_id < 0:
         return Restorability(None)
-    found = await survey_metadata(client, ledger_id, metadata, one_by_one=True, ends_only=True, fences=False)
+    bookie_ids = dict.fromkeys(b for segment in metadata.segments for b in segment.ensemble)
+    found, decommissioned = await together(
+        survey_metadata(client, ledger_id, metadata, one_by_one=True, ends_only=True, fences=False),
+        map_concurrently(partial(_if_decommissioned, client), bookie_ids, BOOKIES_AT_ONCE),
+    )
     if are_all_silent(found.statuses):
         await require_bookies(client)
     if displaced := [replica.bookie_id for replica in found.replicas if replica.is_displaced]:
@@ -61,7 +68,7 @@ async def check_restorable(
             f"{displaced[0]} has another ledger with this id, whose entries readers would get"
         )
     running = [bookie_id for bookie_id, status in found.statuses.items() if status.registered != "lost"]
-    leaving = [bookie_id for bookie_id in running if await first_decommissioned(client.metadata, [bookie_id])]
+    leaving = [bookie_id for bookie_id in running if bookie_id in decommissioned]
     found = _without(found, leaving)
     untold = {replica.bookie_id for replica in found.unreported}
     lacking = tuple(
@@ -80,6 +87,11 @@ async def check_restorable(
         last, digester = metadata.last_segment.ensemble, Digester.of(metadata)
         obstacle = _end_in_doubt(found, await query_bookies(client, ledger_id, last, digester, fences=False))
     return Restorability(decommissioned_obstacle(leaving[0]) if obstacle and leaving else obstacle, lacking)
+
+
+async def _if_decommissioned(client: BookKeeper, bookie_id: BookieId) -> BookieId | None:
+    read = partial(first_decommissioned, client.metadata, [bookie_id])
+    return await shared_read(client, ("decommissioned", bookie_id), read)
 
 
 def decommissioned_obstacle(bookie_id: BookieId) -> str:

@@ -17,7 +17,6 @@ from bkctl.formats.metadata_backup import StoredNode, in_namespace, order
 from bkctl.metadata.api import CreateOp, DeleteOp, MetadataTree, Op, SetOp
 from bkctl.runtime.timestamps import SKEW_MS
 
-AT_ONCE = 128
 _IDS_AT_ONCE = 500  # a transaction is limited to 1 MiB
 # Assumed limits on the ids issued since a backup: a rate per second, and a multiple of the earlier count.
 _IDS_PER_S, _IDS_GROWTH = 10, 10

@@ -21,6 +21,7 @@ from bkctl.errors import CorruptDataError, NodeExistsError, NoNodeError, Unsuppo
 from bkctl.metadata.api import ANY_VERSION, CreateOp, MetadataTree, Node, Op, SetOp
 from bkctl.metadata.drivers.validation import REQUEST_BYTES_MAX, op_bytes
 from bkctl.metadata.generations import timeline_path
+from bkctl.runtime.tasks import together
 from bkctl.types import LedgerId
 
 VERSION_MARGIN = 256
@@ -132,8 +133,8 @@ async def create_at_version(
         except NoNodeError:
             if attempt == _CREATE_ATTEMPTS:
                 raise
-            for child in [path] if history is None else [path, history.path]:
-                await create_parent(tree, child)
+            children = [path] if history is None else [path, history.path]
+            await together(*(create_parent(tree, child) for child in children))
         except NodeExistsError:
             (found,) = await tree.get_many([path])
             if found is None or found.data:

@@ -4,16 +4,14 @@ Reconstruction also works in a cluster without bkctl processes, but only for a f
 the registration of a bookie and the marking of ledgers that are still under-replicated.
 """
 
-import asyncio
-from collections import deque
 from collections.abc import Callable, Iterator
+from contextlib import aclosing
+from itertools import chain, starmap
 
 from bkctl.errors import (
     MetadataAccessError,
-    MetadataSerializationError,
-    NoSuchLedgerOnMetadataServerError,
 )
-from bkctl.metadata.api import MetadataTree
+from bkctl.metadata.api import ITEMS_AT_ONCE, MetadataTree
 from bkctl.metadata.event_history import EventHistory
 from bkctl.metadata.ledgers import LedgerManager
 from bkctl.metadata.maintenance import MaintenanceManager
@@ -25,12 +23,13 @@ from bkctl.monitoring.snapshot import Event, Replication, ReplicationMarker, Sev
 from bkctl.monitoring.sources.replication import read_replication
 from bkctl.runtime import running_time
 from bkctl.runtime.batches import batched
-from bkctl.runtime.tasks import map_concurrently
-from bkctl.types import LedgerId
+from bkctl.runtime.tasks import map_concurrently, together
+from bkctl.types import LedgerId, LedgerMetadata
 
 LEDGERS_MAX = 1_000
-_LEDGERS_S_MAX = 15.0  # the time limit for listing all ledgers and reading the newest
-_AT_ONCE = 64
+_LEDGERS_S_MAX = 15.0  # the time limit for listing and reading the newest ledgers
+_BATCH = 64
+_READ_FIRST = 2 * _BATCH  # the other ledgers are read only if these are recent
 _MARKER_EVENTS_MAX = 20  # more markers than this for the same bookies become one event
 _BOOKIE_NODES = (
     ("cookies", Severity.INFO, "cookie_created", "created its cookie"),
@@ -53,13 +52,15 @@ async def read_events(
     `ledgers` includes the routine events of ledgers. `warn` reports what is missing from the result. `merger`
     learns the stored events, so that it does not report them again.
     """
-    history = await read_history(EventHistory(store.tree, store.root), warn)
+    history, derived, *created = await together(
+        read_history(EventHistory(store.tree, store.root), warn),
+        past_events(store.tree, store.root, since_ms),
+        *([_newest_creations(store.ledgers, since_ms, warn)] if ledgers else []),
+    )
     if merger is not None:
         merger.skip(history)
     past = EventMerger()
-    found = past.stored(history) + past.derived(await past_events(store.tree, store.root, since_ms))
-    if ledgers:
-        found += await _newest_creations(store.ledgers, since_ms, warn)
+    found = chain(past.stored(history), past.derived(derived), *created)
     wanted = (each for each in found if each.time_ms >= since_ms and (ledgers or not is_routine(each)))
     return sorted(wanted, key=lambda event: event.time_ms)
 
@@ -89,19 +90,27 @@ async def _newest_creations(
 
 async def past_events(tree: MetadataTree, root: str, since_ms: int) -> list[Event]:
     """Return the bookie and autorecovery events since `since_ms`, oldest first. Raises MetadataStoreError."""
-    found: list[Event] = []
-    for parent, severity, kind, text in _BOOKIE_NODES:
-        for bookie_id, ctime_ms in await _ctimes(tree, f"{root}/{parent}"):
-            found.append(Event(ctime_ms, severity, kind, bookie_id, text))
-    for each in (await MaintenanceManager(tree, root).state_or_empty()).reservations:
+    stored = Underreplication(tree, root)
+    maintenance, replication, switched_off, auditor, *ctimes = await together(
+        MaintenanceManager(tree, root).state_or_empty(),
+        read_replication(tree, root),
+        stored.disabled_stat(),
+        stored.auditor(),
+        *(_ctimes(tree, f"{root}/{parent}") for parent, *_ in _BOOKIE_NODES),
+    )
+    found = [
+        Event(ctime_ms, severity, kind, bookie_id, text)
+        for (_, severity, kind, text), bookies in zip(_BOOKIE_NODES, ctimes, strict=True)
+        for bookie_id, ctime_ms in bookies
+    ]
+    for each in maintenance.reservations:
         text = f"was put into maintenance by {each.holder}"
         found.append(Event(each.since_ms, Severity.INFO, "maintenance_started", each.bookie_id, text))
-    stored = Underreplication(tree, root)
-    found += _marker_events(await read_replication(tree, root))
-    if (switched_off := await stored.disabled_stat()) is not None:
+    found += _marker_events(replication)
+    if switched_off is not None:
         text = "re-replication was disabled"
         found.append(Event(switched_off.ctime_ms, Severity.WARNING, "replication_switched", "", text))
-    if (auditor := await stored.auditor()) is not None:
+    if auditor is not None:
         name, since = auditor
         found.append(Event(since, Severity.INFO, "auditor_changed", name, "is the auditor"))
     return sorted((e for e in found if e.time_ms >= since_ms), key=lambda event: event.time_ms)
@@ -113,26 +122,31 @@ async def ledger_creation_events(ledgers: LedgerManager, since_ms: int, limit: i
     Ledger ids grow over time, so this reads backwards and stops at the first batch that is entirely older.
     Raises MetadataStoreError or CorruptDataError.
     """
-    newest: deque[LedgerId] = deque(maxlen=limit)
-    async for ledger_ids in ledgers.ranges(lambda _stray: None):
-        newest.extend(ledger_ids)
+    newest: list[LedgerId] = []
+    async with aclosing(ledgers.ranges(lambda _stray: None, newest_first=True)) as batches:
+        async for ledger_ids in batches:
+            newest += ledger_ids[: limit - len(newest)]
+            if len(newest) == limit:
+                break
     found: list[Event] = []
-    backwards = list(newest)[::-1]
-    for part in batched(backwards, _AT_ONCE):
-        batch = await asyncio.gather(*(_creation(ledgers, i) for i in part))
-        since = [event for event in batch if event is not None and event.time_ms >= since_ms]
-        if not since:
-            break
-        found += since
-    return sorted(found, key=lambda event: (event.time_ms, int(event.subject)))
+    for part in (newest[:_READ_FIRST], newest[_READ_FIRST:]):
+        read = [each async for group in ledgers.read_many(part) for each in group]
+        for batch in batched(starmap(_creation, read), _BATCH):
+            if not (since := [event for event in batch if event is not None and event.time_ms >= since_ms]):
+                return sorted(found, key=_creation_order)
+            found += since
+    return sorted(found, key=_creation_order)
 
 
-async def _creation(ledgers: LedgerManager, ledger_id: LedgerId) -> Event | None:
+def _creation_order(event: Event) -> tuple[int, int]:
+    return event.time_ms, int(event.subject)
+
+
+def _creation(ledger_id: LedgerId, metadata: LedgerMetadata | Exception) -> Event | None:
     """Return a ledger's creation event, or None if the ledger is gone or its creation time is unknown."""
-    try:
-        row = ledger_row(ledger_id, (await ledgers.read(ledger_id)).value)
-    except (NoSuchLedgerOnMetadataServerError, MetadataSerializationError):
+    if not isinstance(metadata, LedgerMetadata):
         return None
+    row = ledger_row(ledger_id, metadata)
     if row.ctime_ms is None:
         return None
     text = f"now {row.state}, on {', '.join(row.bookies)}"
@@ -163,5 +177,5 @@ def _marker_events(replication: Replication) -> Iterator[Event]:
 
 async def _ctimes(tree: MetadataTree, parent: str) -> list[tuple[str, int]]:
     names = [name for name in await tree.child_names(parent) if name not in _NOT_BOOKIES]
-    stats = await map_concurrently(tree.exists, (f"{parent}/{name}" for name in names), _AT_ONCE)
+    stats = await map_concurrently(tree.exists, (f"{parent}/{name}" for name in names), ITEMS_AT_ONCE)
     return [(name, stat.ctime_ms) for name, stat in zip(names, stats, strict=True) if stat is not None]

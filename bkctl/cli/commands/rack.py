@@ -163,13 +163,17 @@ async def _rows(store: "MetadataStore", only: Sequence[BookieId] = ()) -> list[R
     from bkctl.client.factory import client_settings
     from bkctl.metadata.rack_mapping import read_groups
     from bkctl.placement.rack_aware import DEFAULT_RACK
+    from bkctl.runtime.tasks import together
 
+    groups, known, sets = await together(
+        read_groups(store.tree, store.root), store.registration.all(), store.registration.sets()
+    )
     entries = {
         BookieId(bookie_id): (group, fields)
-        for group, bookies in (await read_groups(store.tree, store.root)).items()
+        for group, bookies in groups.items()
         for bookie_id, fields in bookies.items()
     }
-    states = await _states(store)
+    states = {bookie_id: sets.state_of(bookie_id) for bookie_id in sets.registered.union(known)}
     bookie_ids = set(only) or {*entries, *states}
     locations = Topology.of(store, client_settings())
     await _learn(locations, bookie_ids)
@@ -196,11 +200,6 @@ async def _learn(locations: "Topology", bookie_ids: Collection[BookieId]) -> Non
     await locations.learn(bookie_ids)
     if fault := locations.fault(bookie_ids):
         raise BadInputError(fault)
-
-
-async def _states(store: "MetadataStore") -> dict[BookieId, str]:
-    known, sets = await store.registration.all(), await store.registration.sets()
-    return {bookie_id: sets.state_of(bookie_id) for bookie_id in sorted(sets.registered.union(known))}
 
 
 async def _change(

@@ -16,7 +16,7 @@ from bkctl.formats import service_uri
 from bkctl.formats.layout import DEFAULT_LAYOUT
 from bkctl.formats.pulsar_migration import Migration, Phase, decode_holder, flag_path, participants_path
 from bkctl.formats.service_uri import ServiceUri
-from bkctl.metadata.api import ANY_VERSION, MetadataTree
+from bkctl.metadata.api import ANY_VERSION, ITEMS_AT_ONCE, MetadataTree
 from bkctl.metadata.bookie_nodes import no_cluster
 from bkctl.metadata.cluster import read_instance_id
 from bkctl.metadata.identity import identify
@@ -37,6 +37,7 @@ from bkctl.metadata.registration import READONLY_PARENT, WRITABLE_PARENT, Regist
 from bkctl.metadata.restart_progress import RestartProgress
 from bkctl.operations.metadata.recording import tree_session
 from bkctl.operations.progress import ProgressCallback, report_step
+from bkctl.runtime.tasks import map_concurrently
 from bkctl.streams.owners import stream_owners
 
 if TYPE_CHECKING:
@@ -124,12 +125,16 @@ class _Store:
 
     async def registered(self) -> dict[str, int]:
         """Return the session of each registered bookie."""
-        sets, sessions = await self.bookies.sets(), {}
-        for parent, bookie_ids in ((WRITABLE_PARENT, sets.writable), (READONLY_PARENT, sets.readonly)):
-            for bookie_id in sorted(bookie_ids):
-                if (stat := await self.tree.exists(f"{self.root}/{parent}/{bookie_id}")) is not None:
-                    sessions[str(bookie_id)] = stat.owner
-        return sessions
+        sets = await self.bookies.sets()
+        paths = {
+            f"{self.root}/{parent}/{bookie_id}": str(bookie_id)
+            for parent, bookie_ids in ((WRITABLE_PARENT, sets.writable), (READONLY_PARENT, sets.readonly))
+            for bookie_id in sorted(bookie_ids)
+        }
+        stats = await map_concurrently(self.tree.exists, paths, ITEMS_AT_ONCE)
+        return {
+            name: stat.owner for name, stat in zip(paths.values(), stats, strict=True) if stat is not None
+        }
 
     async def ledger_ids(self, progress: ProgressCallback | None) -> "NDArray[np.int64]":
         batches, count = [np.empty(0, np.int64)], 0

@@ -9,6 +9,7 @@ from bkctl.formats.rack_map import Groups, rack_in, with_rack, without
 from bkctl.metadata.rack_mapping import change_racks, read_groups
 from bkctl.metadata.store import MetadataStore
 from bkctl.operations.progress import ProgressCallback, notify
+from bkctl.runtime.tasks import together
 from bkctl.types import BookieId
 
 
@@ -32,7 +33,8 @@ async def plan_rack_change(
     groups = await read_groups(store.tree, store.root)
     old = {bookie_id: rack_in(fields) for bookies in groups.values() for bookie_id, fields in bookies.items()}
     if rack is not None:
-        known = (await store.registration.sets()).registered.union(await store.registration.all())
+        sets, with_cookie = await together(store.registration.sets(), store.registration.all())
+        known = sets.registered.union(with_cookie)
         for each in bookie_ids:
             if each not in known:
                 notify(

@@ -9,15 +9,15 @@ The cluster kept running after the backup, so a full restore differs from the ba
 - Namespaces are bound to the new location of the cluster.
 """
 
-import asyncio
 import time
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Collection, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
+from itertools import groupby
 
 from bkctl.client.bookkeeper import BookKeeper
-from bkctl.errors import BadInputError, ConflictError, NodeExistsError, NotFoundError
+from bkctl.errors import BadInputError, BadVersionError, ConflictError, NodeExistsError, NotFoundError
 from bkctl.formats import service_uri
 from bkctl.formats.ledger_id import HOB_PREFIX, high_order_bits
 from bkctl.formats.ledger_path import check_creatable, ledger_path
@@ -26,9 +26,10 @@ from bkctl.formats.log_segment import Truncation
 from bkctl.formats.metadata_backup import STREAMS, StoredNode, in_namespace, order
 from bkctl.formats.service_uri import Driver, ServiceUri
 from bkctl.formats.underreplication import Check
-from bkctl.metadata.api import MetadataTree, Node
+from bkctl.inspection.survey_batch import survey_batch
+from bkctl.metadata.api import ITEMS_AT_ONCE, MetadataTree, Node
 from bkctl.metadata.cluster import require_no_live_bookies, require_no_remains
-from bkctl.metadata.copying import AT_ONCE, compare_nodes, estimate_issued_ids, put_node
+from bkctl.metadata.copying import compare_nodes, estimate_issued_ids, put_node
 from bkctl.metadata.generations import Generations, mark_restored
 from bkctl.metadata.recreation import VERSION_MARGIN, create_at_version, record_full_restore, versions_path
 from bkctl.metadata.tree_walk import walk_nodes
@@ -37,14 +38,17 @@ from bkctl.operations.metadata.changes import NodeState
 from bkctl.operations.metadata.nodes import NodeSubject, classify_node, stream_home_of
 from bkctl.operations.metadata.steps import (
     RestoreStep,
+    StepLog,
     add_stream_owners,
     fence_saved_metadata,
     read_current_node,
+    read_current_nodes,
     restore_node,
     try_decode_ledger,
 )
 from bkctl.operations.metadata.streams import data_of, namespace_of, restore_stream_nodes, write_stream
 from bkctl.operations.progress import ProgressCallback, report_step
+from bkctl.runtime.tasks import ConcurrentMap, together
 from bkctl.streams.binding import is_in_same_store
 from bkctl.streams.discovery import binding_in, read_stream
 from bkctl.streams.owners import owners_in, segments_in, stream_at
@@ -55,6 +59,8 @@ from bkctl.types import LedgerId
 _MARGIN_OPS = 250_000
 _CLOSED_MARGIN_MIN, _UNCLOSED_MARGIN_MIN = 8, 32
 _DIFFERS = "it exists and differs"
+
+_Group = tuple[str | None, list[StoredNode]]
 
 
 @dataclass(slots=True)
@@ -175,32 +181,40 @@ def require_namespaces_outside(backup: BackupSource, root: str) -> None:
 async def _count_missing_in_namespaces(
     tree: MetadataTree, uri: ServiceUri, backup: BackupSource, contents: BackupContents
 ) -> int:
-    missing = contents.replaced_streams = 0
+    contents.replaced_streams = 0
     if not backup.head.namespaces:
         return 0
     require_transactions(tree)
     require_namespaces_outside(backup, uri.root)
-    async for home, nodes in _group_by_stream(backup, uri.root):
+
+    async def count(group: _Group) -> int:
+        home, nodes = group
         if home is not None:
             current = await read_stream(tree, home)
-            if _stream_differs(home, current, nodes):
-                missing += len(nodes)
-                contents.replaced_streams += f"{home}/version" in current
-        elif in_namespace(uri.root, (node := nodes[0]).path):
-            (found,) = await tree.get_many([node.path])
-            if found is None or (node.data and not found.data):
-                missing += 1
-            elif _bindings_conflict(node.data, found.data, uri):
-                raise ConflictError(
-                    f"{node.path} is in use by another cluster or application; restore the streams elsewhere "
-                    "with --streams-under PATH"
-                )
-    return missing
+            if not _stream_differs(home, current, nodes):
+                return 0
+            contents.replaced_streams += f"{home}/version" in current
+            return len(nodes)
+        found = await tree.get_if_exists((node := nodes[0]).path)
+        if found is None or (node.data and not found.data):
+            return 1
+        if _bindings_conflict(node.data, found.data, uri):
+            raise ConflictError(
+                f"{node.path} is in use by another cluster or application; restore the streams elsewhere "
+                "with --streams-under PATH"
+            )
+        return 0
+
+    groups = (
+        (home, nodes)
+        async for home, nodes in _group_by_stream(backup, uri.root)
+        if home is not None or in_namespace(uri.root, nodes[0].path)
+    )
+    async with ConcurrentMap(count, groups, ITEMS_AT_ONCE) as counts:
+        return sum([each async for each in counts])
 
 
-async def _group_by_stream(
-    backup: BackupSource, root: str
-) -> AsyncIterator[tuple[str | None, list[StoredNode]]]:
+async def _group_by_stream(backup: BackupSource, root: str) -> AsyncIterator[_Group]:
     """Yield each stream with the nodes below its home, and every other node by itself with None."""
     home, group = None, list[StoredNode]()
     async for node in backup.nodes_at(root):
@@ -278,9 +292,10 @@ async def _write_nodes(
 ) -> None:
     root, head, done = uri.root, backup.head, 0
     await mark_restored(tree, root)
-    await record_full_restore(tree, root, contents.highest_version + VERSION_MARGIN)
-    for check in Check:
-        await tree.delete_if_exists(f"{root}/underreplication/{check}")
+    await together(
+        record_full_restore(tree, root, contents.highest_version + VERSION_MARGIN),
+        *(tree.delete_if_exists(f"{root}/underreplication/{check}") for check in Check),
+    )
 
     async def write(home: str | None, nodes: list[StoredNode]) -> None:
         if home is not None:
@@ -301,16 +316,31 @@ async def _write_nodes(
         elif kind != "check":
             await put_node(tree, node)
 
-    batch: list[tuple[str | None, list[StoredNode]]] = []
-    rank = 0
-    async for home, nodes in _group_by_stream(backup, root):
-        next_rank = STREAMS if home is not None else order(root, nodes[0].path)[0]
-        if next_rank > rank or len(batch) == AT_ONCE:
-            await asyncio.gather(*(write(*each) for each in batch))
-            progress(done := done + sum(len(each) for _, each in batch))
-            batch, rank = [], next_rank
-        batch.append((home, nodes))
-    await asyncio.gather(*(write(*each) for each in batch))
+    async def write_group(group: _Group) -> int:
+        await write(*group)
+        return len(group[1])
+
+    async for stage in _stages(_group_by_stream(backup, root), root):
+        async with ConcurrentMap(write_group, stage, ITEMS_AT_ONCE, ordered=False) as counts:
+            async for count in counts:
+                progress(done := done + count)
+
+
+async def _stages(groups: AsyncIterator[_Group], root: str) -> AsyncIterator[AsyncIterator[_Group]]:
+    """Split the groups where their rank rises. Each stage must be written before the next one starts."""
+    group = await anext(groups, None)
+
+    def rank_of(home: str | None, nodes: list[StoredNode]) -> int:
+        return STREAMS if home is not None else order(root, nodes[0].path)[0]
+
+    async def stage(rank: int) -> AsyncIterator[_Group]:
+        nonlocal group
+        while group is not None and rank_of(*group) <= rank:
+            yield group
+            group = await anext(groups, None)
+
+    while group is not None:
+        yield stage(rank_of(*group))
 
 
 async def _write_ledger(tree: MetadataTree, node: StoredNode, contents: BackupContents) -> None:
@@ -362,32 +392,38 @@ async def restore_part(
 
     Raises NotFoundError if the backup lacks a stream that is selected by name.
     """
-    store, steps = client.metadata, list[RestoreStep]()
+    store, log = client.metadata, StepLog(progress)
     streams, outline = await _select_streams(backup, store.root, wanted)
-    needed = {
-        ledger_path(store.root, store.layout.manager, segment.ledger_id)
-        for nodes in streams.values()
-        for _, segment in segments_in({node.path: node.data for node in nodes})
+    ledgers_of = {
+        home: [segment.ledger_id for _, segment in segments_in({node.path: node.data for node in nodes})]
+        for home, nodes in streams.items()
     }
+    needed = {ledger_path(store.root, store.layout.manager, i) for ids in ledgers_of.values() for i in ids}
     ledgers: dict[str, StoredNode] = {}
-    single: list[tuple[NodeSubject, StoredNode]] = []
+    single: dict[str, tuple[NodeSubject, StoredNode]] = {}
     async for node in backup.nodes_at(store.root):  # nothing is written before the whole file is verified
         subject = classify_node(store.root, store.layout.manager, node.path)
         if node.path in needed:
             ledgers[node.path] = node
         if wanted.has(subject) and (node.data or subject.kind == "setting") and subject.kind != "stream":
-            single.append((subject, node))
-    for home, nodes in streams.items():
+            single[node.path] = subject, node
+
+    async def restore_stream(home: str) -> list[RestoreStep]:
         above = [_rebind(outline[path], backup, store.uri) for path in outline if home.startswith(f"{path}/")]
-        steps += await _restore_stream(client, home, above, nodes, ledgers, apply=apply)
-        progress(len(steps))
-    done = {step.path for step in steps}
-    for subject, node in single:
-        if node.path not in done:
-            step = _plan_step(subject, node, await read_current_node(store, subject, node.path))
-            steps.append(await restore_node(client, step, None, apply=apply) if step.wanted else step)
-            progress(len(steps))
-    return await add_stream_owners(store, steps)
+        return await _restore_stream(client, home, above, streams[home], ledgers, apply=apply)
+
+    async def restore_single(path: str) -> RestoreStep:
+        subject, node = single[path]
+        step = _plan_step(subject, node, await read_current_node(store, subject, path))
+        return await restore_node(client, step, None, apply=apply) if step.wanted else step
+
+    async with survey_batch(client):
+        await log.add_streams(restore_stream, {home: len(ids) for home, ids in ledgers_of.items()})
+        done = {step.path for step in log.steps}
+        left = (path for path in single if path not in done)
+        for _, paths in groupby(left, lambda path: order(store.root, path)[0]):
+            await log.add_nodes(restore_single, list(paths))
+    return await add_stream_owners(store, log.steps)
 
 
 async def _select_streams(
@@ -471,12 +507,15 @@ async def _restore_stream(
         )
         for node in nodes
     }
-    for segment_path, segment in segments_in(data):
-        if segment.empty or segment.truncation is Truncation.TRUNCATED:
-            continue
-        path = ledger_path(store.root, manager, segment.ledger_id)
-        subject = NodeSubject("ledger", str(segment.ledger_id))
-        found = await read_current_node(store, subject, path)
+    segments = [
+        (segment_path, segment, ledger_path(store.root, manager, segment.ledger_id))
+        for segment_path, segment in segments_in(data)
+        if not segment.empty and segment.truncation is not Truncation.TRUNCATED
+    ]
+    subjects = {path: NodeSubject("ledger", str(segment.ledger_id)) for _, segment, path in segments}
+    stored = await read_current_nodes(store, subjects)
+    for segment_path, segment, path in segments:
+        subject, found = subjects[path], stored[path]
         if path in saved_ledgers:
             ledgers.append(
                 replace(_plan_step(subject, saved_ledgers[path], found), stream=owners[segment.ledger_id])
@@ -485,7 +524,7 @@ async def _restore_stream(
             reason = f"its ledger {segment.ledger_id} is not in the backup"
             steps[segment_path] = replace(steps[segment_path], obstacle=reason, gone=True)
     for node in above if apply else ():
-        with suppress(NodeExistsError):
+        with suppress(NodeExistsError, BadVersionError):  # the other streams of the namespace write it too
             await put_node(store.tree, node)
     return await restore_stream_nodes(client, home, current, list(steps.values()), ledgers, apply=apply)
 

@@ -10,7 +10,7 @@ Invariants:
 """
 
 import socket
-from collections.abc import AsyncIterator, Collection
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field, replace
 
@@ -18,13 +18,16 @@ from bkctl.client.bookkeeper import BookKeeper
 from bkctl.errors import BadVersionError, CorruptDataError, NodeExistsError, NoNodeError
 from bkctl.formats import ledger_metadata
 from bkctl.inspection.restorable import check_restorable, check_successor, decommissioned_obstacle
+from bkctl.inspection.survey_batch import LEDGERS_AT_ONCE
 from bkctl.metadata.api import DeleteOp, Node
 from bkctl.metadata.decommissioned import first_decommissioned
 from bkctl.metadata.flat_store import apply_in_order
 from bkctl.metadata.recreation import create_at_version, ledger_history
+from bkctl.metadata.scan import read_nodes
 from bkctl.metadata.store import MetadataStore
 from bkctl.operations.metadata.changes import NodeState
 from bkctl.operations.metadata.nodes import NodeSubject
+from bkctl.runtime.tasks import ConcurrentMap
 from bkctl.runtime.timestamps import now_ms
 from bkctl.streams.owners import StreamOwner, stream_owners
 from bkctl.types import BookieId, LedgerId, LedgerMetadata, MetadataState
@@ -101,10 +104,63 @@ class RestoreResult:
 
 async def read_current_node(store: MetadataStore, subject: NodeSubject, path: str) -> Node | None:
     """Read a node. A ledger without data, which an interrupted restore can leave, counts as missing."""
-    node = await store.tree.get_if_exists(path)
-    if node is None:
-        return None
-    return None if subject.kind == "ledger" and not node.data else node
+    return _unless_placeholder(subject, await store.tree.get_if_exists(path))
+
+
+async def read_current_nodes(
+    store: MetadataStore, subjects: Mapping[str, NodeSubject]
+) -> dict[str, Node | None]:
+    """Read the nodes at many paths as `read_current_node` does."""
+    found = zip(subjects, await read_nodes(store.tree, subjects), strict=True)
+    return {path: _unless_placeholder(subjects[path], node) for path, node in found}
+
+
+def _unless_placeholder(subject: NodeSubject, node: Node | None) -> Node | None:
+    return None if node is None or (subject.kind == "ledger" and not node.data) else node
+
+
+class StepLog:
+    """Runs the parts of a restore concurrently. `progress` receives the number of finished steps.
+
+    After an error, the parts that have started finish, so that none omits its second check or its rollback.
+
+    Attributes:
+        steps: The outcomes, in the order in which the parts were given.
+    """
+
+    def __init__(self, progress: Callable[[int], None]) -> None:
+        self.steps: list[RestoreStep] = []
+        self._progress = progress
+
+    async def add_nodes(
+        self, restore: Callable[[str], Awaitable[RestoreStep]], paths: Collection[str]
+    ) -> None:
+        """Restore single nodes, each after its ancestors."""
+
+        async def one(path: str) -> list[RestoreStep]:
+            return [await restore(path)]
+
+        start = len(self.steps)
+        for depth in sorted({path.count("/") for path in paths}):
+            await self._add(one, {path: 1 for path in paths if path.count("/") == depth})
+        by_path = {step.path: step for step in self.steps[start:]}
+        self.steps[start:] = [by_path[path] for path in paths]
+
+    async def add_streams(
+        self, restore: Callable[[str], Awaitable[list[RestoreStep]]], ledger_counts: Mapping[str, int]
+    ) -> None:
+        """Restore the streams at these homes."""
+        await self._add(restore, {home: max(1, count) for home, count in ledger_counts.items()})
+
+    async def _add(
+        self, restore: Callable[[str], Awaitable[list[RestoreStep]]], weights: Mapping[str, int]
+    ) -> None:
+        async with ConcurrentMap(
+            restore, weights, LEDGERS_AT_ONCE, weight=weights.__getitem__, finish_started=True
+        ) as parts:
+            async for steps in parts:
+                self.steps += steps
+                self._progress(len(self.steps))
 
 
 async def restore_node(

@@ -17,6 +17,7 @@ from itertools import chain, pairwise
 from bkctl.client.bookkeeper import BookKeeper
 from bkctl.formats.ledger_metadata import is_same_ledger
 from bkctl.formats.log_segment import Truncation
+from bkctl.inspection.survey_batch import LEDGERS_AT_ONCE
 from bkctl.metadata.api import CreateOp, DeleteOp, MetadataTree, Node, Op, SetOp
 from bkctl.metadata.drivers.validation import ancestors
 from bkctl.metadata.recreation import commit, create_parent, stream_history, version_bumps
@@ -35,7 +36,6 @@ from bkctl.streams.discovery import binding_in, read_stream
 from bkctl.streams.owners import segments_in
 
 _COUNTERS = ("allocation", "ledgers", "maxtxid")
-_LEDGER_CONCURRENCY = 16
 
 
 def counter_paths(home: str) -> list[str]:
@@ -92,9 +92,13 @@ async def restore_stream_nodes(
             conflict = CHANGED_SINCE
     # A large stream takes several transactions, so some of its segments may exist by now.
     paths = {segment.ledger_id: path for path, segment in segments_in(wanted)}
-    for place, step in enumerate(ledgers):
+
+    async def roll_back(step: RestoreStep) -> RestoreStep:
         if step.ledger_id not in paths or await store.tree.exists(paths[step.ledger_id]) is None:
-            ledgers[place] = await roll_back_ledger(store, step)
+            return await roll_back_ledger(store, step)
+        return step
+
+    ledgers = await map_concurrently(roll_back, ledgers, LEDGERS_AT_ONCE, finish_started=True)
     return _block_steps([*ledgers, *nodes], conflict)
 
 
@@ -113,7 +117,7 @@ async def _restore_ledgers(
             return replace(step, obstacle="another ledger has its id now")
         return replace(step, now=NodeState.AS_BEFORE, obstacle=None)  # it may have been re-replicated since
 
-    return await map_concurrently(one, steps, _LEDGER_CONCURRENCY, finish_started=True)
+    return await map_concurrently(one, steps, LEDGERS_AT_ONCE, finish_started=True)
 
 
 def _is_same_ledger(found: bytes, saved: bytes) -> bool:

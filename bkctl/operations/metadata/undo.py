@@ -1,29 +1,29 @@
 """Reverts the changes that one run of a command recorded, with one step for each node."""
 
-import asyncio
-from collections.abc import Callable, Collection, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable
 from dataclasses import replace
-from itertools import groupby
+from functools import partial
 
 from bkctl.client.bookkeeper import BookKeeper
-from bkctl.metadata.api import Node
+from bkctl.inspection.survey_batch import survey_batch
+from bkctl.metadata.api import ITEMS_AT_ONCE, Node
 from bkctl.metadata.store import MetadataStore
 from bkctl.operations.metadata.changes import NodeState, RecordedChange, compare_node
 from bkctl.operations.metadata.nodes import NodeSubject, classify_node, stream_home_of
 from bkctl.operations.metadata.steps import (
     CHANGED_SINCE,
     RestoreStep,
+    StepLog,
     add_stream_owners,
     read_current_node,
+    read_current_nodes,
     restore_node,
 )
 from bkctl.operations.metadata.streams import namespace_of, restore_stream_nodes
-from bkctl.runtime.batches import batched
+from bkctl.runtime.tasks import map_concurrently
 from bkctl.streams.discovery import read_stream
 from bkctl.streams.owners import StreamOwner, owners_in, stream_at
 from bkctl.types import LedgerId
-
-_CONCURRENCY = 16  # each ledger takes requests to several bookies
 
 
 class _ChangeSet:
@@ -45,8 +45,9 @@ class _ChangeSet:
                 self.streams.setdefault(home, []).append(path)
 
     async def find_owners(self) -> None:
-        for home, paths in self.streams.items():
-            namespace = await namespace_of(self._store.tree, self._store.root, home)
+        find = partial(namespace_of, self._store.tree, self._store.root)
+        found = await map_concurrently(find, self.streams, ITEMS_AT_ONCE)
+        for (home, paths), namespace in zip(self.streams.items(), found, strict=True):
             if namespace is None:
                 self.unbound.add(home)
             namespaces = [] if namespace is None else [namespace]
@@ -72,6 +73,10 @@ class _ChangeSet:
         node = await read_current_node(self._store, self.subjects[path], path)
         return self.step(path, node), node
 
+    async def compare(self, paths: Iterable[str]) -> list[RestoreStep]:
+        nodes = await read_current_nodes(self._store, {path: self.subjects[path] for path in paths})
+        return [self.step(path, nodes[path]) for path in nodes]
+
 
 def _ledger_id(subject: NodeSubject) -> LedgerId:
     return LedgerId(int(subject.name))
@@ -81,7 +86,7 @@ async def compare_changes(store: MetadataStore, changes: Iterable[RecordedChange
     """Compare each node with what the run left there, without contacting bookies."""
     record = _ChangeSet(store, changes)
     await record.find_owners()
-    return await add_stream_owners(store, [(await record.read(path))[0] for path in record.changes])
+    return await add_stream_owners(store, await record.compare(record.changes))
 
 
 async def undo(
@@ -113,14 +118,12 @@ async def undo(
         step = replace(step, rejoining=rejoining)
         return await restore_node(client, step, node, apply=apply) if step.wanted else step
 
-    steps: list[RestoreStep] = []
-    for some in _parents_first(single):
-        steps += await asyncio.gather(*map(undo_node, some))
-        progress(len(steps), total)
-    for home in homes:
-        steps += await _undo_stream(client, record, home, apply=apply)
-        progress(len(steps), total)
-    return await add_stream_owners(client.metadata, steps)
+    log = StepLog(lambda done: progress(done, total))
+    async with survey_batch(client):
+        await log.add_nodes(undo_node, sorted(single, key=lambda path: path.count("/")))
+        counts = {home: len(record.ledgers_of[home]) for home in homes}
+        await log.add_streams(partial(_undo_stream, client, record, apply=apply), counts)
+    return await add_stream_owners(client.metadata, log.steps)
 
 
 async def _undo_stream(
@@ -130,16 +133,5 @@ async def _undo_stream(
     nodes = [record.step(path, current.get(path)) for path in record.streams[home]]
     if home in record.unbound:
         nodes = [replace(step, obstacle="its namespace is not bound to this cluster") for step in nodes]
-    ledgers = [(await record.read(path))[0] for path in record.ledgers_of[home]]
+    ledgers = await record.compare(record.ledgers_of[home])
     return await restore_stream_nodes(client, home, current, nodes, ledgers, apply=apply)
-
-
-def _parents_first(paths: Iterable[str]) -> Iterator[list[str]]:
-    """Yield batches in which no path is below another one."""
-
-    def depth(path: str) -> int:
-        return path.count("/")
-
-    for _, group in groupby(sorted(paths, key=depth), depth):
-        level = list(group)
-        yield from batched(level, _CONCURRENCY)

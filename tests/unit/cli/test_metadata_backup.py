@@ -80,7 +80,7 @@ def test_a_restore_that_was_killed_continues(
     bkctl: Bkctl, full: str, backup: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """After each second write, as if the process had ended there."""
-    monkeypatch.setattr("bkctl.operations.metadata.restore.AT_ONCE", 1)
+    monkeypatch.setattr("bkctl.operations.metadata.restore.ITEMS_AT_ONCE", 1)
     create, left = SqliteTree.create, 0
 
     async def dying(tree: SqliteTree, path: str, data: bytes = b"", **how: Any) -> str:

@@ -9,7 +9,7 @@ import pytest
 
 from bkctl.client.factory import temporary_pool
 from bkctl.formats import ledger_metadata, underreplication
-from bkctl.inspection import replicas, restorable
+from bkctl.inspection import restorable, survey_batch
 from bkctl.inspection.replicas import survey_metadata
 from bkctl.metadata.api import ANY_VERSION
 from bkctl.metadata.drivers.sqlite import SqliteTree
@@ -34,7 +34,7 @@ def cluster(uri: str, monkeypatch: pytest.MonkeyPatch) -> Iterator[ScriptedClust
         silent = not any(bookie.lists for bookie in cluster.bookies.values())
         return temporary_pool(*arguments, **settings | ({"read_timeout_ms": 100} if silent else {}))
 
-    monkeypatch.setattr(replicas, "temporary_pool", pool_for_lists)
+    monkeypatch.setattr(survey_batch, "temporary_pool", pool_for_lists)
     monkeypatch.setenv("BKCTL_METADATA_URI", uri)
     with scripted_cluster(uri, 5) as cluster:
         yield cluster

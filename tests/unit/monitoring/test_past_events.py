@@ -15,7 +15,7 @@ from bkctl.monitoring.past_events import ledger_creation_events, past_events
 from bkctl.monitoring.snapshot import Endpoint
 from bkctl.monitoring.sources.racks import rack_of
 from bkctl.placement.rack_aware import DEFAULT_RACK
-from bkctl.types import LedgerId, LedgerMetadata, Versioned
+from bkctl.types import LedgerId
 from tests.unit.monitoring.fake_source import ledger
 from tests.unit.monitoring.registrations import ALIVE, LOST, READONLY, with_bookies
 from tests.unit.monitoring.snapshots import bookie
@@ -110,13 +110,13 @@ def test_ledgers_are_read_backwards_until_they_are_too_old(monkeypatch: pytest.M
             made = ledger((0, 1), ctime_ms=1_000 + number)
             await store.ledgers.create(made, LedgerId(number), creator_token=7)
         asked: list[int] = []
-        read = store.ledgers.read
+        read_many = store.ledgers.read_many
 
-        async def counted(ledger_id: LedgerId) -> Versioned[LedgerMetadata]:
-            asked.append(ledger_id)
-            return await read(ledger_id)
+        def counted(ledger_ids: list[LedgerId]) -> object:
+            asked.extend(ledger_ids)
+            return read_many(ledger_ids)
 
-        monkeypatch.setattr(store.ledgers, "read", counted)
+        monkeypatch.setattr(store.ledgers, "read_many", counted)
         found = await ledger_creation_events(store.ledgers, 1_000 + 390, 1_000)
         assert [event.subject for event in found] == [str(number) for number in range(390, 400)]
         assert len(asked) == 128

@@ -232,6 +232,8 @@ async def _list(
         await warn_if_unknown(store, missing, show_notice)
         await warn_if_unknown(store, not_missing, show_notice)
         marks = store.underreplication
+        locks = await marks.locks() if with_worker and not count_only else []
+        holders = {lock.ledger_id: lock.holder for lock in locks}
         async for ledger_id, found in marks.scan_markers(missing=missing or None):
             if isinstance(found, CorruptDataError):
                 note(str(found))
@@ -242,14 +244,14 @@ async def _list(
                 continue
             count += 1
             if not count_only:
-                holder = await marks.lock_holder(ledger_id) if with_worker else None
+                holder = holders.get(ledger_id)
                 shown = mark.replicas if with_missing else ()
                 print_lines(_mark_lines(settings.ledger_id_text(ledger_id), mark, shown, holder))
     print_lines([f"Under replicated ledger count: {count}"])
 
 
 def _mark_lines(
-    ledger_id: str, mark: "UnderreplicatedLedger", missing: tuple[str, ...], holder: tuple[str, int] | None
+    ledger_id: str, mark: "UnderreplicatedLedger", missing: tuple[str, ...], holder: str | None
 ) -> Iterator[str]:
     yield ledger_id
     if mark.ctime_ms is not None:
@@ -257,7 +259,7 @@ def _mark_lines(
     for bookie_id in missing:
         yield f"\tMissingReplica : {bookie_id}"
     if holder is not None:
-        yield f"\tReplicationWorkerId : {holder[0]}"
+        yield f"\tReplicationWorkerId : {holder}"
 
 
 def queryautorecoverystatus() -> None:
@@ -276,17 +278,17 @@ def queryautorecoverystatus() -> None:
 
 
 async def _in_work(uri: str, *, with_size: bool) -> list[str]:
-    lines = []
+    from bkctl.metadata.api import ITEMS_AT_ONCE
+    from bkctl.runtime.tasks import map_concurrently
+
+    async def line(ledger_id: LedgerId) -> str:
+        size = await _size_text(store, ledger_id) if with_size else ""
+        return f"\tLedgerId:{ledger_id}\tBookieId:{holders[ledger_id]}{size}"
+
     async with metadata_store(uri) as store:
-        for lock in await store.underreplication.locks():
-            try:
-                marked = await store.underreplication.read_marker(lock.ledger_id) is not None
-            except CorruptDataError:
-                marked = True
-            if marked:
-                size = await _size_text(store, lock.ledger_id) if with_size else ""
-                lines.append(f"\tLedgerId:{lock.ledger_id}\tBookieId:{lock.holder}{size}")
-    return lines
+        holders = {lock.ledger_id: lock.holder for lock in await store.underreplication.locks()}
+        marked = await store.underreplication.read_markers(list(holders))
+        return await map_concurrently(line, (ledger_id for ledger_id, _ in marked), ITEMS_AT_ONCE)
 
 
 async def _size_text(store: "MetadataStore", ledger_id: LedgerId) -> str:

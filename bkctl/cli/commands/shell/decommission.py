@@ -33,6 +33,7 @@ from bkctl.types import BookieId, LedgerId, LedgerMetadata, Segment
 
 if TYPE_CHECKING:
     from bkctl.autorecovery.worker.fragment_replicator import FragmentReplicator
+    from bkctl.autorecovery.worker.target_choice import Candidates
     from bkctl.client.bookkeeper import BookKeeper
     from bkctl.operations.bookies.evacuation import EvacuationOutcome
     from bkctl.operations.bookies.recover import RecoveryPlan
@@ -144,7 +145,9 @@ async def _delete_cookies(uri: str, evacuating: frozenset[BookieId]) -> None:
 
 
 async def _print_plan(uri: str, plan: "RecoveryPlan", *, dry_run: bool) -> None:
+    from bkctl.metadata.api import ITEMS_AT_ONCE
     from bkctl.operations.bookies.recover import RecoveryOptions, open_evacuation
+    from bkctl.runtime.tasks import ConcurrentMap
 
     evacuating = plan.bookies
     if not dry_run:
@@ -153,12 +156,22 @@ async def _print_plan(uri: str, plan: "RecoveryPlan", *, dry_run: bool) -> None:
         client_to_change(uri) as client,
         open_evacuation(client, evacuating, RecoveryOptions()) as (_, fragment_replicator),
     ):
-        async for group in client.metadata.ledgers.read_many(sorted(plan.ledgers.sizes)):
-            for ledger_id, metadata in group:
-                if isinstance(metadata, LedgerMetadata) and dry_run:
-                    print_lines(await _planned(client, fragment_replicator, ledger_id, metadata, evacuating))
-                elif isinstance(metadata, LedgerMetadata):
-                    print_lines(_inspected(ledger_id, metadata, evacuating))
+        snapshot = await fragment_replicator.targets.snapshot() if dry_run else None
+
+        async def describe(ledger: tuple[LedgerId, LedgerMetadata]) -> list[str]:
+            if snapshot is None:
+                return list(_inspected(*ledger, evacuating))
+            return await _planned(client, fragment_replicator, *ledger, evacuating, snapshot)
+
+        ledgers = (
+            (ledger_id, metadata)
+            async for group in client.metadata.ledgers.read_many(sorted(plan.ledgers.sizes))
+            for ledger_id, metadata in group
+            if isinstance(metadata, LedgerMetadata)
+        )
+        async with ConcurrentMap(describe, ledgers, ITEMS_AT_ONCE) as described:
+            async for lines in described:
+                print_lines(lines)
     if not dry_run:
         print_lines(["Done"], "ERROR")
 
@@ -185,10 +198,11 @@ async def _planned(
     ledger_id: LedgerId,
     metadata: LedgerMetadata,
     evacuating: frozenset[BookieId],
+    snapshot: "Candidates",
 ) -> list[str]:
     from bkctl.operations.bookies.recover import choose_replacements
 
-    moves, changed = await choose_replacements(fragment_replicator, ledger_id, metadata, evacuating)
+    moves, changed = await choose_replacements(fragment_replicator, ledger_id, metadata, evacuating, snapshot)
     fences = any(move.needs_close for move in moves)
     lines = [f"Recovered ledger {ledger_id} : {'[fence required]' if fences else ''}"]
     missing = {move.first_entry_id for move in moves if move.new_bookie_id is None}
