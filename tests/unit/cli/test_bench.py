@@ -10,7 +10,7 @@ from contextlib import closing
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
@@ -32,6 +32,11 @@ from tests.unit.cli.conftest import Bkctl
 from tests.unit.cli.results import items
 
 MS = 1_000_000
+
+
+@pytest.fixture
+def reachable_bookies(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("bkctl.bench.scratch.require_bookies", AsyncMock())
 
 
 class Slow:
@@ -386,6 +391,7 @@ def test_files_that_are_not_results_are_rejected(
     assert bkctl("bench", "compare", a, str(tmp_path / "nowhere")).code == 2
 
 
+@pytest.mark.usefixtures("reachable_bookies")
 async def test_a_load_that_is_called_off_while_its_ledger_is_made_leaves_none() -> None:
     """The store has the ledger already, and who asked for it does not know yet."""
 
@@ -417,6 +423,7 @@ async def test_a_load_that_is_called_off_while_its_ledger_is_made_leaves_none() 
     assert cluster.ledgers == set()
 
 
+@pytest.mark.usefixtures("reachable_bookies")
 async def test_many_ledgers_are_made_together_and_an_error_leaves_none() -> None:
     class Cluster:
         def __init__(self) -> None:
