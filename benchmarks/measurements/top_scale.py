@@ -53,12 +53,10 @@ class MadeUp(FakeSource):
     """A source that generates `count` ledgers on demand, so that they use no memory."""
 
     count: int = 0
-    at_a_time: int = 10_000
     kinds: tuple[LedgerMetadata, ...] = ()
 
-    async def ledger_ranges(self, stray: Callable[[str], None], first: int) -> AsyncIterator[list[LedgerId]]:
-        for start in range(0, self.count, self.at_a_time):
-            yield [LedgerId(number) for number in range(start, min(start + self.at_a_time, self.count))]
+    def ledger_ids(self) -> Sequence[int]:
+        return range(self.count)
 
     async def ledger(self, ledger_id: LedgerId) -> Versioned[LedgerMetadata]:
         return Versioned(self.kinds[ledger_id % len(self.kinds)], 0)
@@ -73,9 +71,11 @@ class Stored(MadeUp):
 
     store: MetadataStore | None = None
 
-    def ledger_ranges(self, stray: Callable[[str], None], first: int) -> AsyncIterator[list[LedgerId]]:
+    def scan_ledgers(
+        self, stray: Callable[[str], None], first: int, *, newest_first: bool
+    ) -> AsyncIterator[list[LedgerResult]]:
         assert self.store is not None
-        return self.store.ledgers.ranges(stray, first=first)
+        return self.store.ledgers.scan(stray, first=first, newest_first=newest_first)
 
     def read_ledgers(self, ledger_ids: Sequence[LedgerId]) -> AsyncIterator[list[LedgerResult]]:
         assert self.store is not None

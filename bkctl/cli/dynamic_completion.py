@@ -13,6 +13,7 @@ import sys
 import time
 from collections import deque
 from collections.abc import Sequence
+from contextlib import aclosing
 from importlib import import_module
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -222,8 +223,11 @@ async def fetch_cluster_values(kind: str, uri: str) -> list[Value]:
 
 
 async def _ledgers(store: "MetadataStore", found: "deque[Value]") -> None:
-    async for ledger_ids in store.ledgers.ranges(lambda _stray: None):
-        found.extend((str(ledger_id), "") for ledger_id in ledger_ids)
+    async with aclosing(store.ledgers.ranges(lambda _stray: None, newest_first=True)) as batches:
+        async for ledger_ids in batches:
+            found.extendleft((str(ledger_id), "") for ledger_id in ledger_ids[: _VALUES_MAX - len(found)])
+            if len(found) == _VALUES_MAX:
+                return
 
 
 async def _streams(store: "MetadataStore", found: "deque[Value]") -> None:
@@ -232,8 +236,8 @@ async def _streams(store: "MetadataStore", found: "deque[Value]") -> None:
 
 
 async def _bookies(store: "MetadataStore", found: "deque[Value]") -> None:
-    sets = await store.registration.sets()
+    from bkctl.runtime.tasks import together
+
+    sets, cookies = await together(store.registration.sets(), store.cookies.list())
     labels = {"rw": "writable", "ro": "read-only", "lost": "lost"}
-    found.extend(
-        (b, labels[sets.state_of(b)]) for b in sorted(sets.registered.union(await store.cookies.list()))
-    )
+    found.extend((b, labels[sets.state_of(b)]) for b in sorted(sets.registered.union(cookies)))

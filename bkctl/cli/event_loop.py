@@ -8,6 +8,7 @@ asyncio is imported only when something runs, so that other commands start faste
 
 import contextlib
 import logging
+import os
 import signal
 import sys
 from collections.abc import Callable, Coroutine, Iterator
@@ -190,7 +191,7 @@ async def _bounded(coroutine: Coroutine[Any, Any, T], options: GlobalOptions, ow
         loop.add_signal_handler(number, on_signal, number)
     announcing = loop.create_task(announce_if_long())
     try:
-        with store_use_of(options):
+        with store_use_of(options), _scan_status(options):
             async with asyncio.timeout(options.timeout_s):
                 return await coroutine
     except asyncio.CancelledError:
@@ -206,6 +207,14 @@ async def _bounded(coroutine: Coroutine[Any, Any, T], options: GlobalOptions, ow
             loop.remove_signal_handler(number)
         announcing.cancel()
         await asyncio.wait([announcing])  # it may have a session to close
+
+
+def _scan_status(options: GlobalOptions) -> contextlib.AbstractContextManager[None]:
+    if options.quiet or not sys.stderr.isatty() or os.environ.get("TERM") == "dumb" or _is_server():
+        return contextlib.nullcontext()
+    from bkctl.cli.scan_status import scan_status
+
+    return scan_status()
 
 
 def _configure_logging(options: GlobalOptions) -> None:

@@ -11,6 +11,7 @@ import asyncio
 import math
 from collections.abc import AsyncGenerator, AsyncIterable, Awaitable, Callable, Iterable, Sequence
 from contextlib import aclosing
+from contextvars import ContextVar
 from typing import NamedTuple, TypeVar
 
 from bkctl.errors import NoNodeError
@@ -32,6 +33,14 @@ _NODE_OVERHEAD_BYTES = 128  # its path and its `Stat`
 _NAME_BYTES = 16  # for each child in a listing
 _REQUEST_BYTES_MIN = 2 << 10  # limits the number of small requests
 
+progress_listener: ContextVar[Callable[[int, str], None] | None] = ContextVar("scan progress", default=None)
+
+
+def report_progress(nodes: int, text: str = "") -> None:
+    """Notify the `progress_listener` of further nodes. A caller that knows more can describe its progress."""
+    if (listener := progress_listener.get()) is not None:
+        listener(nodes, text)
+
 
 class Pace:
     """The round-trip time of a session, and the window of its scans.
@@ -48,6 +57,7 @@ class Pace:
     def __init__(self) -> None:
         self.requested_bytes = 0
         self.responded_s = -math.inf
+        self._has_driver_samples = False
         self._round_trip_s = math.inf
         self._window_bytes = _WINDOW_BYTES_FIRST
         self._adjustments = 0
@@ -66,6 +76,7 @@ class Pace:
 
     def record_response(self, elapsed_s: float) -> None:
         """Record the response time of any request."""
+        self._has_driver_samples = True
         self.responded_s = asyncio.get_running_loop().time()
         self._round_trip_s = min(self._round_trip_s, elapsed_s)
 
@@ -83,10 +94,11 @@ class Pace:
         finally:
             self.requested_bytes -= expected_bytes
         self._received_bytes += max(size_bytes, _REQUEST_BYTES_MIN)
-        self.responded_s = loop.time()
-        elapsed_s = self.responded_s - sent_s
-        if self._round_trip_s == math.inf:  # only a driver may lower it, because a wrapper may have a cache
-            self.record_response(elapsed_s)
+        elapsed_s = loop.time() - sent_s
+        if not self._has_driver_samples:  # otherwise only those count, because a wrapper may have a cache
+            self.responded_s = loop.time()
+            if self._round_trip_s == math.inf:
+                self._round_trip_s = elapsed_s
         if adjustments == self._adjustments:
             self._samples_s.append(elapsed_s)
             if len(self._samples_s) == _SAMPLES or not self.requested_bytes:
@@ -143,6 +155,7 @@ async def scan_keys(
     async def read(batch: Sequence[T]) -> tuple[list[tuple[T, Node | None]], int]:
         nonlocal node_bytes
         nodes = await tree.get_many(paths_of(batch))
+        report_progress(len(nodes))
         size_bytes = size_of(nodes)
         node_bytes = max(size_bytes // len(nodes), node_bytes // 2)
         return list(zip(batch, nodes, strict=True)), size_bytes
@@ -177,6 +190,7 @@ async def scan_children(
         try:
             names, stat = await tree.children(path)
         except NoNodeError:
+            return Listing(path, [], None)
             return Listing(path, [], None), 0
         recent_count = max(len(names), recent_count // 2)
         return Listing(path, names, stat), len(names) * _NAME_BYTES

@@ -18,7 +18,7 @@ from bkctl.formats import underreplication as fmt
 from bkctl.formats.bounded_json import parse_json
 from bkctl.formats.underreplication import Check, UnderreplicatedLedger
 from bkctl.metadata.api import ANY_VERSION, CreateOp, DeleteOp, MetadataTree, Node, Stat, Watcher
-from bkctl.metadata.scan import list_children, read_nodes, scan_children, scan_keys, scan_nodes
+from bkctl.metadata.scan import read_nodes, scan_children, scan_keys, scan_nodes
 from bkctl.metadata.watcher import WatchTasks, event_watcher, watch_until, watching
 from bkctl.runtime.batches import batched
 from bkctl.runtime.tasks import together
@@ -206,24 +206,6 @@ class Underreplication:
         async with aclosing(scan_nodes(self._tree, await self._groups())) as batches:
             async for batch in batches:
                 yield sum(node.stat.child_count for _, node in batch if node is not None)
-
-    async def count_marked(self, lists_max: int) -> tuple[int, bool]:
-        """Estimate the number of markers, and return whether the count is complete.
-
-        This lists at most `lists_max` parent nodes and reads no markers. One listing covers up to 65,536
-        ledgers. An empty parent that an old marker has left is counted too.
-        """
-        if self._tree.is_flat:
-            return len(await self._marked_in_flat_store()), True
-        parents, left = [f"{self._base}/ledgers"], lists_max
-        for _ in range(_DEPTH - 1):
-            listed = zip(parents, await list_children(self._tree, parents[:left]), strict=False)
-            found = [f"{parent}/{name}" for parent, names in listed for name in names]
-            if len(parents) > left:
-                return len(found), False
-            parents, left = found, left - len(parents)
-        counts = [node.stat.child_count for node in await read_nodes(self._tree, parents[:left]) if node]
-        return sum(counts), len(parents) <= left
 
     async def read_marker(self, ledger_id: LedgerId) -> UnderreplicatedLedger | None:
         """Return a ledger's under-replication marker, or None if it has none. Raises CorruptDataError."""

@@ -115,9 +115,10 @@ def find_unchecked(
         yield _unknown_replication(TIMEOUT_REASON)
     counts = snapshot.counts.value
     if ledgers and (counts is None or not counts.complete):
-        text = (
-            f"only {count_of(0 if counts is None else counts.ledgers, 'ledger was', 'ledgers were')} checked"
-        )
+        seen, total = (0, None) if counts is None else (counts.ledgers, counts.estimated_total)
+        text = f"only {count_of(seen, 'ledger was', 'ledgers were')} checked"
+        if total:
+            text = f"only {seen:,} of about {count_of(total, 'ledger')} were checked"
         if snapshot.counts.error is None:
             severity, text = Severity.INFO, f"{text} in time; the next check continues there"
         else:
@@ -126,6 +127,10 @@ def find_unchecked(
     elif counts is not None and counts.streams_error:
         text = f"the ledgers of streams were not checked: {counts.streams_error}"
         yield Problem("LEDGERS_PARTIALLY_SEEN", Severity.WARNING, "", text)
+    elif counts is not None and counts.streams_checked:
+        checked, listed = counts.streams_checked
+        part = f"only {checked:,} of at least {listed:,} streams were" if listed else "the streams were not"
+        yield Problem("LEDGERS_PARTIALLY_SEEN", Severity.INFO, "", f"{part} checked in time")
 
 
 def sort_by_severity(problems: list[Problem]) -> tuple[Problem, ...]:

@@ -1,4 +1,4 @@
-"""Scans the metadata of all ledgers in the background, in small batches with pauses between them.
+"""Scans the metadata of all ledgers in the background.
 
 Each scan produces the ledger counts and a *page*: the rows that match the viewer's query. Memory use depends
 on the size of the page, not on the number of ledgers.
@@ -6,16 +6,18 @@ on the size of the page, not on the number of ledgers.
 
 import asyncio
 import math
-from collections import Counter, deque
-from collections.abc import AsyncGenerator, Callable, Collection, Iterable, Sequence
-from dataclasses import dataclass
+from collections import Counter
+from collections.abc import AsyncGenerator, Callable, Collection, Sequence
+from contextlib import aclosing, nullcontext, suppress
+from dataclasses import dataclass, replace
 from operator import attrgetter
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, cast
 
-from bkctl.errors import BadInputError, MetadataSerializationError, MetadataStoreError
-from bkctl.filters.order import sort_rows
-from bkctl.monitoring.ledger_filter import ledger_test
-from bkctl.monitoring.settings import PollerSettings
+from bkctl.errors import MetadataSerializationError, MetadataStoreError
+from bkctl.metadata.scan import report_progress
+from bkctl.monitoring.cache import while_store_responds
+from bkctl.monitoring.ledger_filter import LedgerPages, named_ledger
+from bkctl.monitoring.settings import PROBE_ATTEMPTS, PollerSettings, travel_s
 from bkctl.monitoring.snapshot import (
     Bookie,
     BookieState,
@@ -34,55 +36,27 @@ from bkctl.monitoring.sources.racks import RackCheck, Racks
 from bkctl.monitoring.stream_ledgers import StreamLedgers
 from bkctl.placement.hosts import NO_HOSTS
 from bkctl.pulsar.owners import describe_owner
-from bkctl.runtime import connection_errors, running_time
-from bkctl.runtime.batches import batched
-from bkctl.runtime.tasks import cancel, wait_for
-from bkctl.runtime.timestamps import now_ms
+from bkctl.runtime import connection_errors
+from bkctl.runtime.tasks import cancel, together, wait_for
 from bkctl.types import BookieId, LedgerId, LedgerMetadata, MetadataState
 
 if TYPE_CHECKING:
+    from bkctl.metadata.ledgers import LedgerResult
     from bkctl.monitoring.space_forecast import ReplicaTally
 
-WINDOW_MAX = 10_000  # limit on a query's offset plus its row count
-
-_SLACK = 1_000  # surplus rows that may accumulate before the list is trimmed again
-_STATE_RANKS = {"OPEN": 0, "IN_RECOVERY": 1, "CLOSED": 2}
 _OWNER_CHARS_MAX = 200
 _UNREADABLE_MAX = 20
 _EXPOSED_MAX = 200
-_OPEN_ROWS_MAX = 2_000
-
-SORT_KEYS: dict[str, Callable[[LedgerRow], Any]] = {
-    "state": lambda row: _STATE_RANKS.get(row.state),
-    "ledger_id": lambda row: row.ledger_id,
-    "entries": lambda row: row.last_entry_id,
-    "length": lambda row: row.length_bytes,
-    "segments": lambda row: row.segment_count,
-    "ctime": lambda row: row.ctime_ms,
-    "owner": lambda row: row.owner,
-}
-
-
-def sort_ledgers(rows: Iterable[LedgerRow], query: LedgerQuery) -> list[LedgerRow]:
-    """Sort rows for a query, and equal ones by id. The default order begins with the newest open ledger."""
-    newest_first = query.sort == "state" and not query.descending
-    by_id = sorted(rows, key=attrgetter("ledger_id"), reverse=newest_first)
-    return sort_rows(by_id, SORT_KEYS[query.sort], descending=query.descending)
 
 
 class LedgerScan:
     """Accumulates the counts and the page of one scan. Raises BadInputError if the query is invalid."""
 
     def __init__(self, query: LedgerQuery) -> None:
-        if query.sort not in SORT_KEYS:
-            raise BadInputError(
-                f"ledgers cannot be sorted by {query.sort}; choose from {', '.join(SORT_KEYS)}"
-            )
-        self._query = query
-        self._matches = ledger_test(query, now_ms())
-        self._keep = min(max(query.offset, 0) + max(query.limit, 1), WINDOW_MAX)
-        self._rows: list[LedgerRow] = []
-        self._matched = 0
+        self.pages = LedgerPages(query)
+        self.fingerprint = 0  # differs between two scans if a ledger has changed
+        self.highest_id = -1
+        self.estimated_total: int | None = None
         self._by_state = dict.fromkeys(MetadataState, 0)
         self._corrupt = 0
         self._closed_bytes = 0
@@ -106,7 +80,7 @@ class LedgerScan:
         self.tally: ReplicaTally | None = None
         self.missing_stream_ledgers: tuple[MissingLedger, ...] = ()
         self.streams_error = ""
-        self.open_rows: deque[LedgerRow] = deque(maxlen=_OPEN_ROWS_MAX)
+        self.streams_checked: tuple[int, ...] = ()
 
     def check_bookies(self, members: Collection[Member], time_ms: int) -> None:
         """Enable counting the ledgers that have replicas on unregistered bookies, or several on one host."""
@@ -128,6 +102,11 @@ class LedgerScan:
     @property
     def seen(self) -> int:
         return sum(self._by_state.values()) + self._corrupt
+
+    @property
+    def total(self) -> int | None:
+        """The estimated number of all ledgers, unless it is unknown or has proved too low."""
+        return self.estimated_total if (self.estimated_total or 0) > self.seen else None
 
     def add(self, ledger_id: LedgerId, metadata: LedgerMetadata, stream: str = "") -> None:
         """Count a ledger, and keep its row if it matches the query. For `stream`, see `ledger_row`."""
@@ -151,13 +130,9 @@ class LedgerScan:
             self._count_missing_replicas(row, metadata, self._registered)
             if metadata.closed:
                 self._count_bytes(ledger_id, metadata, self._registered)
-        if metadata.state is MetadataState.OPEN:
-            self.open_rows.append(row)
-        if self._matches(row):
-            self._matched += 1
-            self._rows.append(row)
-            if len(self._rows) > self._keep + _SLACK:
-                self._trim()
+        self.pages.add(row)
+        self.fingerprint ^= hash((ledger_id, row.state, row.bookies, row.former_bookies))
+        self.highest_id = max(self.highest_id, ledger_id)
 
     def _count_bytes(
         self, ledger_id: LedgerId, metadata: LedgerMetadata, registered: frozenset[BookieId]
@@ -219,7 +194,7 @@ class LedgerScan:
             complete=complete,
             on_missing_bookies=None if self._registered is None else self._on_missing_bookies,
             by_lost_bookie=dict(self._by_lost_bookie),
-            unreadable=tuple(self._unreadable),
+            unreadable=tuple(sorted(self._unreadable, key=attrgetter("ledger_id"))),
             missing_stream_ledgers=self.missing_stream_ledgers,
             streams_error=self.streams_error,
             single_replica=self._single_replica,
@@ -228,16 +203,11 @@ class LedgerScan:
             only_in_maintenance=self._only_in_maintenance,
             blocked=self._blocked.total(),
             blocked_by_cause=dict(self._blocked.most_common()),
-            exposed=tuple(self._exposed),
+            exposed=tuple(sorted(self._exposed, key=attrgetter("ledger_id"))),
             obstacle=self._obstacle,
+            estimated_total=None if complete else self.total,
+            streams_checked=self.streams_checked,
         )
-
-    def page(self) -> LedgerPage:
-        self._trim()
-        return LedgerPage(self._query, self._matched, tuple(self._rows[self._query.offset : self._keep]))
-
-    def _trim(self) -> None:
-        self._rows = sort_ledgers(self._rows, self._query)[: self._keep]
 
 
 def ledger_row(ledger_id: LedgerId, metadata: LedgerMetadata, stream: str = "") -> LedgerRow:
@@ -265,8 +235,10 @@ def _former_bookies(metadata: LedgerMetadata) -> tuple[str, ...]:
 
 
 _CORRUPT_KEPT_MAX = 1_000
-_SLICE = 64  # ledgers whose metadata is read at once
-_SLACK_MS = 250  # a scan is cancelled after 1.5 times `scan_ms_max` plus this margin
+_PUBLISH_S = 0.5  # between partial results
+_CHANGING_PER_S, _UNCHANGED_PER_S = 1_000, 20  # the nodes that repeated scans may read, on average
+_PAUSE_S_MAX = 600
+_SAMPLED_OPEN, _SAMPLED_NEW = 112, 16  # one request reads these ledgers to detect a change
 
 
 @dataclass(frozen=True, slots=True)
@@ -286,13 +258,19 @@ class LedgerScanner:
     """Runs ledger scans and publishes their results.
 
     `counts` and `page` come from the last scan. During the first scan they hold its partial results.
+
+    A scan with a time limit continues the previous one. Any other begins with the newest ledgers. The pause
+    between repeated scans grows with the number of ledgers, and is much longer while nothing seems to change.
     """
 
     def __init__(self, source: ClusterSource, settings: PollerSettings, clock: Callable[[], int]) -> None:
         self._source = source
         self._settings = settings
         self._clock = clock
-        self._query = LedgerQuery()
+        self.query = LedgerQuery()
+        self._current: LedgerScan | None = None  # the scan in progress
+        self._finished: LedgerScan | None = None  # the last complete scan
+        self._has_changed = False
         self._task: asyncio.Task[None] | None = None
         self._due = asyncio.Event()
         self._tally: ReplicaTally | None = None
@@ -301,25 +279,40 @@ class LedgerScanner:
         self._forecast: tuple[list[tuple[str, str, bool, bool]], SpaceForecast] | None = None
         self.counts: Reading[LedgerCounts] = Reading()
         self.page: Reading[LedgerPage] = Reading()
-        limit_ms = settings.scan_ms_max
-        self.streams = StreamLedgers(source, None if limit_ms is None else limit_ms // 3)
+        self.streams = StreamLedgers(source)
         self.position = ScanPosition()
         """Where the next scan starts if `scan_ms_max` stops scans early."""
         self.open_rows: tuple[LedgerRow, ...] = ()
-        """The last open ledgers that the scan met, newest first and regardless of the query."""
+        """The newest open ledgers, regardless of the query."""
         self.on_progress: Callable[[int], None] = lambda ledgers: None
         """Receives the number of ledgers that the running scan has read, after each batch."""
 
     def select(self, query: LedgerQuery) -> None:
-        """Set the query for the page, and restart the scan if it changed.
+        """Set the query for the page. Raises BadInputError if it is invalid.
 
-        Raises BadInputError if it is invalid.
+        The kept rows provide the page at once. If others may match, a new scan starts, but not before the
+        first one has ended, because the health checks wait for that.
         """
-        if query != self._query:
-            LedgerScan(query)  # validate the query here instead of in the background task
-            self._query = query
-            self.page = Reading()
+        if query == self.query:
+            return
+        LedgerPages(query)  # validate the query here instead of in the background task
+        self.query, self.page = query, Reading()
+        for scan in filter(None, (self._current, self._finished)):
+            scan.pages.select(query)
+        if self._finished is not None:
+            self.page = replace(
+                cast("Reading[Any]", self.counts), value=self._finished.pages.page(complete=True)
+            )
+        elif self._current is not None and self._current.seen:
+            self._publish(self._current, complete=False)
+        if self._task is not None and self._lacks_rows():
             self.begin()
+
+    def _lacks_rows(self) -> bool:
+        """Return whether the last complete scan cannot provide the page, and no lookup by id does."""
+        named = named_ledger(self.query)
+        is_looked_up = named is not None and named.is_only_match
+        return self._finished is not None and self._finished.pages.needs_scan and not is_looked_up
 
     def begin(self) -> None:
         """Start scanning repeatedly in the background, and cancel any scan in progress."""
@@ -347,6 +340,10 @@ class LedgerScanner:
         """Shorten the pause before the next scan to twice the duration of the last one."""
         self._due.set()
 
+    def note_change(self) -> None:
+        """Choose the shorter pause before the next scan, because ledgers have probably changed."""
+        self._has_changed = True
+
     async def close(self) -> None:
         await cancel([self._task])
 
@@ -355,36 +352,74 @@ class LedgerScanner:
         while True:
             started = loop.time()
             self._due.clear()
+            self._has_changed = False
             await self.scan_once()
-            took_s = loop.time() - started
-            await asyncio.sleep(2 * took_s)
-            await wait_for(self._due, self._settings.scan_pause_ms / 1000 - 2 * took_s)
+            if self.counts.error is not None or not self._lacks_rows():
+                await self._pause(loop.time() - started)
+
+    async def _pause(self, took_s: float) -> None:
+        loop, scan = asyncio.get_running_loop(), self._finished
+        least_s = self._settings.scan_pause_ms / 1000
+        nodes = 0
+        if scan is not None and self.counts.error is None and not scan.streams_error:
+            nodes = scan.seen + self.streams.node_count
+        check_s = max(least_s, min(nodes / _CHANGING_PER_S, _PAUSE_S_MAX))
+        end_s = loop.time() + min(nodes / _UNCHANGED_PER_S, _PAUSE_S_MAX)
+        await asyncio.sleep(2 * took_s)
+        await wait_for(self._due, check_s - 2 * took_s)
+        while scan is not None and loop.time() < end_s and not (self._due.is_set() or self._has_changed):
+            if not await self._seems_current(scan):
+                return
+            await wait_for(self._due, min(check_s, end_s - loop.time()))
+
+    async def _seems_current(self, scan: LedgerScan) -> bool:
+        """Check the number of ledgers, the next ids and the newest open ledgers against a scan."""
+        known = {row.ledger_id: row for row in scan.pages.unclosed_rows()[:_SAMPLED_OPEN]}
+        sample = [*known, *range(scan.highest_id + 1, scan.highest_id + 1 + _SAMPLED_NEW)]
+        try:
+            total, results = await together(self._source.estimate_ledgers(), self._read(sample))
+        except Exception:  # the scan reports it
+            return False
+        return total == scan.estimated_total and known == {
+            ledger_id: ledger_row(ledger_id, found, self.streams.owner_of(ledger_id))
+            for ledger_id, found in results
+            if isinstance(found, LedgerMetadata)
+        }
 
     async def scan_once(self, *, unthrottled: bool = False) -> None:
         """Run one scan.
 
         `unthrottled` omits the pauses between batches, for a caller that waits for the result.
         """
-        scan = LedgerScan(self._query)
-        longest_ms = self._settings.scan_ms_max
+        scan = self._current = LedgerScan(self.query)
         pause_s = 0 if unthrottled else self._settings.slice_pause_ms / 1000
+        # A scan checks its time limit between batches, which does not help if the store is unresponsive.
+        silence_ms = PROBE_ATTEMPTS * self._settings.timeout_ms
+        is_limited = self._settings.scan_ms_max is not None
         try:
-            # A scan checks its own time limit between batches, which does not help if the store is
-            # unresponsive.
-            limit_s = None if longest_ms is None else (1.5 * longest_ms + _SLACK_MS) / 1000
-            async with running_time.timeout(limit_s):
-                complete = await self._scan(scan, pause_s)
+            async with while_store_responds(self._source, silence_ms) if is_limited else nullcontext():
+                complete, _ = await together(self._scan(scan, pause_s), self._estimate(scan))
                 running = await self._running_copies() if scan.tally else RunningCopies()
         except Exception as error:  # any uncaught error would end the background scans permanently
-            text = connection_errors.reason(error, late=connection_errors.within(self._settings.timeout_ms))
+            text = connection_errors.reason(error, late=connection_errors.within(silence_ms))
             now_ms = self._clock()
-            if self.counts.value is None and scan.seen:
+            if scan.seen:
                 self._publish(scan, complete=False)
             self.counts, self.page = self.counts.failed(text, now_ms), self.page.failed(text, now_ms)
         else:
             self._publish(scan, complete=complete)
             self._tally, self._is_tally_complete = scan.tally, complete
             self._running, self._forecast = running, None
+            if complete:
+                self._has_changed |= (self._finished or scan).fingerprint != scan.fingerprint
+                self._finished = scan
+        finally:
+            if self._current is scan:
+                self._current = None
+
+    async def _estimate(self, scan: LedgerScan) -> None:
+        with suppress(MetadataStoreError):  # the scan remains valid without it
+            scan.estimated_total = await self._source.estimate_ledgers()
 
     async def _running_copies(self) -> RunningCopies:
         try:
@@ -398,38 +433,59 @@ class LedgerScanner:
         longest_ms = self._settings.scan_ms_max
         begin = ScanPosition() if longest_ms is None else self.position
         deadline = math.inf if longest_ms is None else loop.time() + longest_ms / 1000
-        scan.check_racks(await self._source.racks())
-        scan.check_bookies(await self._source.members(), self._clock())
-        unlisted, complete = await self.streams.refresh(), True
-        corrupt = set(await self._still_corrupt(begin.damaged))
-        for _ in corrupt:
-            scan.add_damaged()
-        async for batch in self._slices(scan, begin.ledger_id):
-            async for group in self._source.read_ledgers(batch):
-                for ledger_id, metadata in group:
+        # The streams may take half of the time, or as long as the distance requires.
+        streams_s = (
+            None if longest_ms is None else max(longest_ms / 2000, travel_s(self._source.round_trip_s))
+        )
+        complete, publish_s = True, 0.0
+        async with aclosing(self._batches(scan, begin.ledger_id)) as batches:
+            batch, unlisted, corrupt = await together(
+                anext(batches, None), self.streams.refresh(streams_s), self._prepare(scan, begin)
+            )
+            while batch is not None:
+                for ledger_id, metadata in batch:
                     if isinstance(metadata, LedgerMetadata):
                         scan.add(ledger_id, metadata, self.streams.owner_of(ledger_id))
                     elif isinstance(metadata, MetadataSerializationError) and ledger_id not in corrupt:
                         corrupt.add(ledger_id)
                         scan.add_damaged()
-            self.on_progress(scan.seen)
-            unlisted.difference_update(batch)
-            if loop.time() >= deadline:
-                self.position = ScanPosition(batch[-1] + 1, tuple(sorted(corrupt)[:_CORRUPT_KEPT_MAX]))
-                unlisted, complete = (
-                    {i for i in unlisted if _is_between(begin.ledger_id, i, batch[-1])},
-                    False,
+                    unlisted.discard(ledger_id)
+                self.on_progress(scan.seen)
+                report_progress(
+                    0, f"{scan.seen:,}{f' of about {scan.total:,}' if scan.total else ''} ledgers"
                 )
-                break
-            await asyncio.sleep(pause_s)
-        else:
+                if longest_ms is not None:
+                    last_id = batch[-1][0]
+                    self.position = ScanPosition(last_id + 1, tuple(sorted(corrupt)[:_CORRUPT_KEPT_MAX]))
+                    if loop.time() >= deadline:
+                        unlisted = {each for each in unlisted if _is_between(begin.ledger_id, each, last_id)}
+                        complete = False
+                        break
+                elif loop.time() >= publish_s:
+                    self._publish(scan, complete=False)
+                    publish_s = loop.time() + _PUBLISH_S
+                await asyncio.sleep(pause_s)
+                batch = await anext(batches, None)
+        if complete:
             self.position = ScanPosition()
         scan.missing_stream_ledgers = await self.streams.missing(unlisted)
-        scan.streams_error = self.streams.error
+        scan.streams_error, scan.streams_checked = self.streams.error, self.streams.checked
         return complete
 
-    async def _slices(self, scan: LedgerScan, begin: int) -> AsyncGenerator[list[LedgerId], None]:
-        """Yield all ledger ids in batches: first those from `begin` on, and then those below it."""
+    async def _prepare(self, scan: LedgerScan, begin: ScanPosition) -> set[LedgerId]:
+        """Enable the checks of a scan, and return the ledgers of earlier ones that are still corrupt."""
+        racks, members, earlier = await together(
+            self._source.racks(), self._source.members(), self._read(begin.damaged)
+        )
+        scan.check_racks(racks)
+        scan.check_bookies(members, self._clock())
+        corrupt = {ledger_id for ledger_id, found in earlier if isinstance(found, MetadataSerializationError)}
+        for _ in corrupt:
+            scan.add_damaged()
+        return corrupt
+
+    async def _batches(self, scan: LedgerScan, begin: int) -> "AsyncGenerator[list[LedgerResult], None]":
+        """Yield all ledgers in non-empty batches: first those from `begin` on, and then those below it."""
         strays: set[str] = set()
 
         def stray(path: str) -> None:
@@ -439,34 +495,31 @@ class LedgerScanner:
                     strays.add(path)
                 scan.add_damaged()
 
+        newest_first = self._settings.scan_ms_max is None
         for first, end in ((begin, math.inf), (0, begin)):
             if first == end:
                 return
-            async for ledger_ids in self._source.ledger_ranges(stray, first):
-                before_end = [ledger_id for ledger_id in ledger_ids if ledger_id < end]
-                for batch in batched(before_end, _SLICE):
-                    yield batch
-                if len(before_end) < len(ledger_ids):
-                    return
-                counts = self.counts.value
-                if self.page.value is None or counts is None or not counts.complete:
-                    self._publish(scan, complete=False)  # publish partial results until a scan completes
+            async with aclosing(
+                self._source.scan_ledgers(stray, first, newest_first=newest_first)
+            ) as batches:
+                async for batch in batches:
+                    if before_end := [result for result in batch if result[0] < end]:
+                        yield before_end
+                    if len(before_end) < len(batch):
+                        return
 
-    async def _still_corrupt(self, ledger_ids: Sequence[int]) -> list[LedgerId]:
-        return [
-            ledger_id
-            async for group in self._source.read_ledgers([LedgerId(each) for each in ledger_ids])
-            for ledger_id, found in group
-            if isinstance(found, MetadataSerializationError)
-        ]
+    async def _read(self, ledger_ids: Sequence[int]) -> "list[LedgerResult]":
+        groups = self._source.read_ledgers([LedgerId(each) for each in ledger_ids])
+        return [result async for group in groups for result in group]
 
     def _publish(self, scan: LedgerScan, *, complete: bool) -> None:
-        now_ms = self._clock()
-        before = self.counts.value
-        if complete or before is None or not before.complete:
+        """Publish the results of a scan, unless the published ones cover more ledgers."""
+        now_ms, shown = self._clock(), self.page.value
+        if complete or self._finished is None:
             self.counts = self.counts.succeeded(scan.counts(complete=complete), now_ms)
-            self.open_rows = tuple(reversed(scan.open_rows))
-        self.page = self.page.succeeded(scan.page(), now_ms)
+            self.open_rows = tuple(row for row in scan.pages.unclosed_rows() if row.state == "OPEN")
+        if complete or shown is None or (shown.searched is not None and shown.searched <= scan.seen):
+            self.page = self.page.succeeded(scan.pages.page(complete=complete), now_ms)
 
 
 def _is_between(first: int, ledger_id: int, last: int) -> bool:

@@ -12,14 +12,16 @@ from dataclasses import replace
 from functools import partial
 from typing import Any
 
+from bkctl.errors import IncorrectParameterError, NoSuchLedgerOnMetadataServerError
 from bkctl.monitoring.busy_ledgers import BusyLedgers
 from bkctl.monitoring.cache import ReadingCache
 from bkctl.monitoring.event_log import RecentEvents
 from bkctl.monitoring.events import events_between
 from bkctl.monitoring.health_checks import find_problems, find_unchecked, sort_by_severity
+from bkctl.monitoring.ledger_filter import NamedLedger, named_ledger, page_with
 from bkctl.monitoring.ledger_scan import LedgerScanner, ledger_row
 from bkctl.monitoring.ledger_view import EntryListing, bookies_of, last_known_entry, ledger_view
-from bkctl.monitoring.settings import PROBE_ATTEMPTS, PollerSettings
+from bkctl.monitoring.settings import PROBE_ATTEMPTS, PollerSettings, travel_s
 from bkctl.monitoring.snapshot import (
     Bookie,
     LedgerPage,
@@ -38,7 +40,6 @@ from bkctl.types import BookieId, LedgerId, LedgerMetadata, Versioned
 
 _LAC_SHARE = 0.5  # share of the timeout for a LAC read, so that a hung bookie does not hide the others
 _RESCAN_MS = 60_000  # between ledger scans while only they can show that ledgers have been repaired
-_SLACK_MS = 250  # `collect_once` waits this much beyond the timeout, so that the snapshot shows it
 
 
 def wall_clock() -> Callable[[], int]:
@@ -63,10 +64,12 @@ class ClusterPoller:
         self.settings = settings or PollerSettings()
         self._source = source
         self._clock = clock or wall_clock()
-        self._readings = ReadingCache(self._clock, self.settings.timeout_ms, self.settings.at_once)
+        self._readings = ReadingCache(source, self._clock, self.settings.timeout_ms, self.settings.at_once)
         self.scanner = LedgerScanner(source, self.settings, self._clock)
         self._busy = BusyLedgers(self.settings.busiest_max, self._latest_row)
         self._ledger_id: LedgerId | None = None
+        self._named: NamedLedger | None = None
+        self._is_single_check = False
         self._last: Snapshot | None = None
         self._recent = RecentEvents()
         self._wake = asyncio.Event()
@@ -77,6 +80,7 @@ class ClusterPoller:
         """Choose the page of ledgers, and the ledger to include in detail (None for no ledger)."""
         if query is not None:
             self.scanner.select(query)
+            self._named = named_ledger(query)
         self._ledger_id = None if ledger_id is None else LedgerId(ledger_id)
         self._wake.set()
 
@@ -86,7 +90,8 @@ class ClusterPoller:
         self._wake.set()
 
     def refresh_soon(self) -> None:
-        """Start the next refresh immediately."""
+        """Start the next refresh immediately, and the next ledger scan soon."""
+        self.scanner.scan_soon()
         self._wake.set()
 
     def set_refresh(self, refresh_ms: int) -> None:
@@ -117,12 +122,10 @@ class ClusterPoller:
         Bookies are polled twice, because a rate needs two samples. A bookie that has failed all attempts of
         the first probe is skipped the second time. Data that could not be read is reported as a problem.
         """
-        refresh_wait_ms = PROBE_ATTEMPTS * self.settings.timeout_ms + _SLACK_MS
-        self.settings = replace(self.settings, refresh_wait_ms=refresh_wait_ms, retries=False)
         if self.settings.ledgers:
-            await asyncio.gather(self.refresh(), self.scanner.scan_once(unthrottled=True))
+            await asyncio.gather(self.poll_once(), self.scanner.scan_once(unthrottled=True))
         else:
-            await self.refresh()
+            await self.poll_once()
         snapshot = await self.refresh()
         missed = find_unchecked(
             snapshot,
@@ -132,9 +135,30 @@ class ClusterPoller:
         )
         return replace(snapshot, problems=sort_by_severity([*snapshot.problems, *missed]))
 
+    async def poll_once(self) -> Snapshot:
+        """Return a snapshot without a ledger scan, after each read has succeeded or failed."""
+        self._is_single_check = True
+        return await self.refresh()
+
     async def refresh(self) -> Snapshot:
         """Send the requests that are due, wait briefly for their responses, and return a snapshot."""
-        settings, request = self.settings, self._readings.request
+        wait_ms = None if self._is_single_check else self.settings.refresh_wait_ms
+        self._poll_store()
+        # A check polls the bookies that it has just listed without waiting for the next list.
+        polled: list[Member] = (self._is_single_check and self._readings.get("members").value) or []
+        self._poll_bookies(polled)
+        self._poll_lacs()
+        await self._readings.wait_for_reads(wait_ms, ["members", ("ledger", self._ledger_id)])
+        membership: Reading[Any] = self._readings.get("members")
+        members: list[Member] = membership.value or []
+        self._poll_bookies([member for member in members if member not in polled])
+        self._poll_ledger()
+        await self._readings.wait_for_reads(wait_ms)
+        self._forget({member.bookie_id for member in members})
+        return self._snapshot(membership)
+
+    def _poll_store(self) -> None:
+        settings, request = self.settings, self._readings.read_store
         if self._readings.get("identity").value is None:
             request("identity", self._source.identity)
         request("members", self._source.members)
@@ -147,25 +171,20 @@ class ClusterPoller:
             request("history", self._source.history, every_ms=settings.history_every_ms)
         if self._ledger_id is not None:
             request(("ledger", self._ledger_id), partial(self._source.ledger, self._ledger_id))
-        await self._readings.wait_for_reads(settings.refresh_wait_ms)
-        membership: Reading[Any] = self._readings.get("members")
-        members: list[Member] = membership.value or []
-        for member in members:
-            if member.state != "lost":
-                self._poll_bookie("space", member.bookie_id, partial(self._source.space, member.bookie_id))
-                if settings.statistics:
-                    self._poll_bookie(
-                        "statistics", member.bookie_id, partial(self._source.statistics, member)
-                    )
-        self._poll_lacs()
-        self._poll_ledger()
-        await self._readings.wait_for_reads(settings.refresh_wait_ms)
-        self._forget({member.bookie_id for member in members})
-        return self._snapshot(membership)
+        if self._named is not None:
+            request(("named", self._named), partial(self._look_up, self._named.ledger_id))
+
+    def _poll_bookies(self, members: list[Member]) -> None:
+        running = [member for member in members if member.state != "lost"]
+        for member in running:
+            self._poll_bookie("space", member.bookie_id, partial(self._source.space, member.bookie_id))
+        for member in running if self.settings.statistics else ():
+            self._poll_bookie("statistics", member.bookie_id, partial(self._source.statistics, member))
 
     def _poll_bookie(self, what: str, bookie_id: BookieId, read: Callable[[], Awaitable[Any]]) -> None:
-        if self.settings.retries or self._readings.get((what, bookie_id)).error is None:
-            self._readings.request((what, bookie_id), read, attempts=PROBE_ATTEMPTS if what == "space" else 1)
+        if not self._is_single_check or self._readings.get((what, bookie_id)).error is None:
+            attempts = PROBE_ATTEMPTS if what == "space" else 1
+            self._readings.read_bookie((what, bookie_id), read, attempts=attempts)
 
     async def close(self) -> None:
         await self.scanner.close()
@@ -183,7 +202,7 @@ class ClusterPoller:
             bookies=tuple(map(self._bookie, members)),
             events=() if self._last is None else self._last.events,  # for the health checks
             counts=self.scanner.counts,
-            page=replace(self.scanner.page, value=self._latest_page()),
+            page=self._latest_page(),
             ledger=self._view(),
             replication=self._replication(),
             streams=self._readings.get("streams"),
@@ -195,6 +214,8 @@ class ClusterPoller:
         snapshot = replace(snapshot, problems=find_problems(snapshot))
         if self._needs_scan(snapshot):
             self.scanner.scan_soon()
+        if self._last is not None and _scan_inputs(self._last) not in (None, _scan_inputs(snapshot)):
+            self.scanner.note_change()
         derived = () if self._last is None else events_between(self._last, snapshot)
         self._recent.update(self._readings.get("history").value, derived)
         self._last = replace(snapshot, events=self._recent.events)
@@ -206,6 +227,9 @@ class ClusterPoller:
         age_ms = snapshot.counts.age_ms(snapshot.taken_ms) or 0
         repairs = snapshot.space_forecast.repairs
         is_changing = found is not None and (found.unmarked > 0 or repairs.missing_bytes > 0)
+        before, now = self._last and self._last.replication.value, snapshot.replication.value
+        if is_changing and before and now and before.mark_count and not now.mark_count:
+            return True
         return is_scan_outdated(snapshot) or (is_changing and age_ms >= _RESCAN_MS)
 
     def _replication(self) -> Reading[Replication]:
@@ -239,6 +263,8 @@ class ClusterPoller:
                     return bookie_id in bookie_ids
                 case "streams":
                     return self.settings.streams_every_ms is not None
+                case ("named", named):
+                    return bool(named == self._named)
                 case ("row", ledger_id):
                     return ledger_id in followed
                 case ("ledger" | "lac" | "entries", ledger_id, *_):
@@ -260,11 +286,11 @@ class ClusterPoller:
         may_have_unconfirmed = not stored.value.closed and any(lac is not None for lac in lacs)
         for bookie_id in bookie_ids:
             lac = partial(self._source.lac, ledger_id, stored.value, bookie_id)
-            self._readings.request(("lac", ledger_id, bookie_id), lac)
+            self._readings.read_bookie(("lac", ledger_id, bookie_id), lac)
             if known >= 0 or may_have_unconfirmed:
                 entries = partial(self._read_listing, ledger_id, bookie_id, known)
                 every_ms = self.settings.entries_every_ms
-                self._readings.request(("entries", ledger_id, bookie_id), entries, every_ms=every_ms)
+                self._readings.read_bookie(("entries", ledger_id, bookie_id), entries, every_ms=every_ms)
 
     async def _read_listing(
         self, ledger_id: LedgerId, bookie_id: BookieId, last_entry_id: int
@@ -287,7 +313,7 @@ class ClusterPoller:
     # -- open ledgers ----------------------------------------------------------------------------
 
     def _followed(self) -> list[LedgerRow]:
-        page = self.scanner.page.value
+        page = self._page().value
         rows = () if page is None else page.rows
         listed = [row for row in rows if row.state == "OPEN"][: self.settings.lac_rows_max]
         return [*listed, *self._busy.followed]
@@ -295,7 +321,9 @@ class ClusterPoller:
     def _poll_lacs(self) -> None:
         self._busy.choose(self.scanner.open_rows)
         for row in self._followed():
-            self._readings.request(("row", row.ledger_id), partial(self._read_row, LedgerId(row.ledger_id)))
+            self._readings.read_bookie(
+                ("row", row.ledger_id), partial(self._read_row, LedgerId(row.ledger_id))
+            )
 
     async def _read_row(self, ledger_id: LedgerId) -> LedgerRow:
         """Read a ledger's current row, with the highest LAC among the bookies of its last ensemble."""
@@ -303,7 +331,7 @@ class ClusterPoller:
         row = ledger_row(ledger_id, stored.value, self.scanner.streams.owner_of(ledger_id))
         if stored.value.closed:
             return row
-        each_s = self.settings.timeout_ms * _LAC_SHARE / 1000
+        each_s = self.settings.timeout_ms * _LAC_SHARE / 1000 + travel_s(self._source.round_trip_s)
         responses: list[Any] = await asyncio.gather(
             *(
                 running_time.wait_for(self._source.lac(ledger_id, stored.value, bookie_id), each_s)
@@ -321,13 +349,32 @@ class ClusterPoller:
             rate = max(lac - before.value.lac, 0) * 1000 / age_ms
         return replace(row, lac=lac, entries_per_second=rate)
 
-    def _latest_page(self) -> LedgerPage | None:
-        """Return the page from the last ledger scan, updated with newer data about its open ledgers."""
-        page = self.scanner.page.value
-        if page is None:
+    async def _look_up(self, ledger_id: LedgerId) -> LedgerRow | None:
+        try:
+            stored = await self._source.ledger(ledger_id)
+        except (NoSuchLedgerOnMetadataServerError, IncorrectParameterError):
             return None
-        rows = tuple(map(self._latest_row, page.rows))
-        return page if rows == page.rows else replace(page, rows=rows)
+        return ledger_row(ledger_id, stored.value, self.scanner.streams.owner_of(ledger_id))
+
+    def _page(self) -> Reading[LedgerPage]:
+        """Return the page of the ledger scan. A ledger whose id is in the filter does not wait for that."""
+        scanned, query = self.scanner.page, self.scanner.query
+        found = self._readings.get(("named", self._named))
+        if self._named is not None and self._named.is_only_match:
+            if found.read_ms is not None:
+                return replace(found, value=page_with(LedgerPage(query), found.value))
+            return scanned if found.error is None else found
+        if found.value is None:
+            return scanned
+        page = page_with(scanned.value or LedgerPage(query, searched=0), found.value)
+        return replace(found if scanned.value is None else scanned, value=page)
+
+    def _latest_page(self) -> Reading[LedgerPage]:
+        """Return the page, updated with newer data about its open ledgers."""
+        reading = self._page()
+        if (page := reading.value) is None or (rows := tuple(map(self._latest_row, page.rows))) == page.rows:
+            return reading
+        return replace(reading, value=replace(page, rows=rows))
 
     def _latest_row(self, row: LedgerRow) -> LedgerRow:
         reading: Reading[LedgerRow] = self._readings.get(("row", row.ledger_id))
@@ -336,3 +383,10 @@ class ClusterPoller:
         if reading.error is None or reading.value.stage > row.stage:
             return reading.value
         return replace(row, lac=reading.value.lac)
+
+
+def _scan_inputs(snapshot: Snapshot) -> object:
+    """Return what usually changes together with the results of a ledger scan, or None if it is unknown."""
+    if snapshot.membership.value is None or (replication := snapshot.replication.value) is None:
+        return None
+    return replication.mark_count, [(bookie.bookie_id, bookie.state) for bookie in snapshot.bookies]

@@ -466,6 +466,8 @@ class LedgerCounts:
         exposed: the first ledgers that lack replicas on other bookies than those in maintenance.
         blocked_by_cause: the number of `blocked` ledgers for each cause.
         single_replica: the closed ledgers that have entries and a write quorum of 1.
+        estimated_total: the approximate number of all ledgers, if the scan is incomplete.
+        streams_checked: the streams that were read and those that were listed, if time ran out.
     """
 
     ledgers: int = 0
@@ -491,6 +493,8 @@ class LedgerCounts:
     exposed: "tuple[ReplicationMarker, ...]" = ()
     blocked_by_cause: Mapping[str, int] = field(default_factory=dict)
     single_replica: int = 0
+    estimated_total: int | None = None
+    streams_checked: tuple[int, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -544,11 +548,15 @@ class LedgerQuery:
 
 @dataclass(frozen=True, slots=True)
 class LedgerPage:
-    """The result of a `LedgerQuery`, from the same scan as the snapshot's `LedgerCounts`."""
+    """The result of a `LedgerQuery`, from the same scan as the snapshot's `LedgerCounts`.
+
+    `searched` is the number of ledgers to which the query was applied, or None if no other one can match.
+    """
 
     query: LedgerQuery
     matched: int = 0
     rows: tuple[LedgerRow, ...] = ()
+    searched: int | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,22 +1,20 @@
 """Tracks which ledgers belong to streams, and finds segments whose ledger no longer exists."""
 
-import asyncio
 from collections.abc import Collection, Mapping
-from typing import TYPE_CHECKING
 
 from bkctl.errors import BkctlError, MetadataSerializationError, NoSuchLedgerOnMetadataServerError
 from bkctl.monitoring.snapshot import MissingLedger
 from bkctl.monitoring.sources.api import ClusterSource
 from bkctl.runtime import connection_errors, running_time
+from bkctl.runtime.tasks import map_concurrently
+from bkctl.streams.owners import OwnerSearch, StreamOwner
 from bkctl.types import LedgerId
 
-if TYPE_CHECKING:
-    from bkctl.streams.owners import StreamOwner
-
+_NODES_PER_STREAM = 4
 _CHECKED_MAX = 100
 
 
-def describe_stream(owner: "StreamOwner | None") -> str:
+def describe_stream(owner: StreamOwner | None) -> str:
     """Describe a ledger's stream, or return "". The name comes last, because narrow columns show the end."""
     if owner is None:
         return ""
@@ -27,37 +25,46 @@ def describe_stream(owner: "StreamOwner | None") -> str:
 class StreamLedgers:
     """Maps ledgers to their streams for the ledger scan.
 
-    A lookup that fails or times out sets `error` and keeps the previous owners, so that the scan can
-    continue.
+    A search that fails or runs out of time keeps what it has found, so that the scan can continue.
+
+    Attributes:
+        error: Why the last search failed, or "".
+        checked: How many streams it has read and listed, if it ran out of time.
+        node_count: Roughly how many nodes it has read.
     """
 
-    def __init__(self, source: ClusterSource, limit_ms: int | None) -> None:
-        """Create the mapping. `limit_ms` is the timeout of each lookup, or None for no timeout."""
+    def __init__(self, source: ClusterSource) -> None:
         self._source = source
-        self._limit_s = None if limit_ms is None else limit_ms / 1000
         self._owners: Mapping[LedgerId, StreamOwner] = {}
         self.error = ""
+        self.checked: tuple[int, ...] = ()
+        self.node_count = 0
 
     def owner_of(self, ledger_id: int) -> str:
         return describe_stream(self._owners.get(LedgerId(ledger_id)))
 
-    async def refresh(self) -> set[LedgerId]:
-        """Read the segments of all streams, and return their ledgers."""
+    async def refresh(self, limit_s: float | None) -> set[LedgerId]:
+        """Read the segments of the streams for at most `limit_s`, and return their ledgers."""
+        search, limit = OwnerSearch(), running_time.timeout(limit_s)
+        self.error, self.checked = "", ()
         try:
-            async with running_time.timeout(self._limit_s):
-                self._owners = await self._source.stream_owners()
+            async with limit:
+                await self._source.search_streams(search)
+            self._owners = search.owners
         except (BkctlError, TimeoutError) as error:
-            self.error = connection_errors.reason(error)
-            return set()
-        self.error = ""
-        return {ledger_id for ledger_id, owner in self._owners.items() if owner.segment is not None}
+            self._owners = {**self._owners, **search.owners}
+            if limit.expired():
+                self.checked = search.checked, search.listed
+            else:
+                self.error = connection_errors.reason(error)
+        self.node_count = search.checked * _NODES_PER_STREAM + len(search.owners)
+        return {ledger_id for ledger_id, owner in search.owners.items() if owner.segment is not None}
 
     async def missing(self, unlisted: Collection[LedgerId]) -> tuple[MissingLedger, ...]:
         """Return those of the `unlisted` ledgers that do not exist although a segment still needs them."""
         suspects = sorted(unlisted)[:_CHECKED_MAX]
         try:
-            async with running_time.timeout(self._limit_s):
-                found = await asyncio.gather(*map(self._if_missing, suspects))
+            found = await map_concurrently(self._if_missing, suspects, _CHECKED_MAX)
         except (BkctlError, TimeoutError) as error:
             self.error = connection_errors.reason(error)
             return ()

@@ -31,6 +31,7 @@ from bkctl.metadata.api import (
     WatchEvent,
 )
 from bkctl.metadata.flat_store import apply_in_order
+from bkctl.metadata.watched_tree import WatchedTree
 from tests.conformance.tree_drivers import (
     REAL_OXIA,
     Driver,
@@ -992,3 +993,40 @@ async def test_a_cancelled_read_leaves_no_watch_behind(driver: Driver) -> None:
         await fence.first()
         assert events == []
         assert (await tree.get("/node")).stat.version == 1
+
+
+# --- Cached reads
+
+
+async def test_a_watched_tree_follows_changes_across_a_lost_session(driver: Driver) -> None:
+    async with driver.sessions(2) as (tree, other):
+        cached = WatchedTree(tree, lambda _path: True)
+
+        async def shows(*expected: object) -> None:
+            async with asyncio.timeout(60):
+                while True:
+                    (node,), stat = await cached.get_many(["/a/b"]), await cached.exists("/a/b")
+                    if (
+                        await cached.child_names("/a"),
+                        node and node.data,
+                        stat and stat.version,
+                    ) == expected:
+                        return
+                    await asyncio.sleep(0.01)
+
+        await shows([], None, None)
+        await other.create("/a/b", b"1", parents=True)
+        await shows(["b"], b"1", 0)
+        await other.set("/a/b", b"2", 0)
+        await shows(["b"], b"2", 1)
+        await driver.expire(tree)
+        await eventually_async(lambda: tree.session_state is SessionState.LOST)
+        with pytest.raises(MetadataLostError):
+            await cached.get("/a/b")
+        await other.set("/a/b", b"3", 1)
+        await tree.reopen()
+        await shows(["b"], b"3", 2)
+        await other.delete("/a/b", 2)
+        await shows([], None, None)
+        await cached.close()
+        assert tree.watch_count == 0

@@ -91,7 +91,11 @@ class _LatestSnapshot:
     async def follow(self, refresh_ms: int) -> None:
         """Poll the cluster continuously. Raises MetadataStoreError if the store cannot be opened."""
         collector = create_poller(
-            await open_store(), refresh_ms=refresh_ms, scan_pause_ms=_PASS_PAUSE_MS, lac_rows_max=0
+            await open_store(),
+            refresh_ms=refresh_ms,
+            scan_pause_ms=_PASS_PAUSE_MS,
+            lac_rows_max=0,
+            watches=True,
         )
         try:
             async with aclosing(collector.snapshots()) as snapshots:

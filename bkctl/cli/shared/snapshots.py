@@ -74,6 +74,7 @@ async def poll_snapshots(
         replication_every_ms=refresh_ms,
         scan_pause_ms=max(refresh_ms, 1_000),
         lac_rows_max=0,
+        watches=True,
         history_every_ms=_HISTORY_MS if history else None,
     )
     try:
@@ -98,10 +99,17 @@ async def open_store() -> "MetadataStore":
 def create_poller(store: "MetadataStore", **settings: Any) -> "ClusterPoller":
     """Create a poller that takes ownership of `store`. `settings` override PollerSettings."""
     from bkctl.monitoring.poller import ClusterPoller
-    from bkctl.monitoring.sources.live import LiveSource
+    from bkctl.monitoring.sources.live import LiveSource, is_cacheable
 
     chosen = poller_settings.PollerSettings(**settings)
-    source = LiveSource(store, interval_ms=chosen.statistics_interval_ms, timeout_ms=chosen.timeout_ms)
+    cache = None
+    if chosen.watches:
+        from bkctl.metadata.watched_tree import WatchedTree
+
+        cache = WatchedTree(store.tree, is_cacheable)
+    source = LiveSource(
+        store, interval_ms=chosen.statistics_interval_ms, timeout_ms=chosen.timeout_ms, cache=cache
+    )
     return ClusterPoller(source, chosen)
 
 

@@ -173,9 +173,7 @@ class OxiaTree(OxiaSession):
         async def read(shard: Shard, wanted: list[str]) -> None:
             gets = [{"key": key, "include_value": values} for key in wanted]
             request = encode(oxia.READ_REQUEST, {"shard": shard.id, "gets": gets})
-            sent_s = asyncio.get_running_loop().time()
             records = await self._collect(shard, "Read", request, oxia.READ_RESPONSE)
-            self._pace.record_response(asyncio.get_running_loop().time() - sent_s)
             if len(records) != len(wanted):
                 raise MetadataUnreachableError(f"Oxia returned {len(records)} of {len(wanted)} records")
             for key, record in zip(wanted, records, strict=True):
@@ -193,8 +191,10 @@ class OxiaTree(OxiaSession):
     async def _collect(self, shard: Shard, method: str, request: bytes, response: Schema) -> list[Any]:
         """Return the items of all responses to a request."""
         items: list[Any] = []
+        sent_s = asyncio.get_running_loop().time()
         async with aclosing(self._connection.stream(shard, method, request, response)) as messages:
             async for message in messages:
+                self._pace.record_response(asyncio.get_running_loop().time() - sent_s)
                 items += message[response.fields[0].name]
         return items
 

@@ -4,7 +4,7 @@ Each method makes one attempt, and either returns a result or raises BkctlError,
 poller decides when to call it, how to handle a failure, and how long a result stays valid.
 """
 
-from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Protocol
 
@@ -29,7 +29,7 @@ from bkctl.types import BookieId, LedgerId, LedgerMetadata, Versioned
 
 if TYPE_CHECKING:
     from bkctl.metadata.ledgers import LedgerResult
-    from bkctl.streams.owners import StreamOwner
+    from bkctl.streams.owners import OwnerSearch, StreamOwner
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,6 +55,14 @@ class RunningCopies:
 class ClusterSource(Protocol):
     """Provides the raw data for cluster snapshots."""
 
+    @property
+    def round_trip_s(self) -> float:
+        """The round-trip time to the metadata store, which also stands for the distance to the bookies."""
+
+    @property
+    def responded_s(self) -> float:
+        """The event loop's time of the metadata store's latest response."""
+
     async def identity(self) -> ClusterIdentity: ...
 
     async def store_state(self) -> StoreState: ...
@@ -78,8 +86,8 @@ class ClusterSource(Protocol):
     async def streams(self) -> tuple[StreamRow, ...]:
         """Return a limited number of streams, or none if there is no stream namespace."""
 
-    async def stream_owners(self) -> "Mapping[LedgerId, StreamOwner]":
-        """Return the owning stream of each ledger that belongs to one."""
+    async def search_streams(self, search: "OwnerSearch") -> None:
+        """Run a search for the streams that own ledgers."""
 
     async def stream_needs(self, owner: "StreamOwner", ledger_id: LedgerId) -> bool:
         """Return whether the stream still has a segment in this ledger that is not completely truncated."""
@@ -87,11 +95,13 @@ class ClusterSource(Protocol):
     async def racks(self) -> Mapping[str, str | None]:
         """Return the rack of each bookie id or host. The mapping is empty if racks are unknown."""
 
-    def ledger_ranges(self, stray: Callable[[str], None], first: int) -> AsyncIterator[list[LedgerId]]:
-        """Yield the ledger ids from `first` on in ascending batches.
+    def scan_ledgers(
+        self, stray: Callable[[str], None], first: int, *, newest_first: bool
+    ) -> "AsyncGenerator[list[LedgerResult], None]":
+        """Yield the metadata of the ledgers from `first` on, as `LedgerManager.scan` does."""
 
-        For `stray`, see `LedgerManager.ranges`.
-        """
+    async def estimate_ledgers(self) -> int:
+        """Return the approximate number of ledgers, without a scan."""
 
     def read_ledgers(self, ledger_ids: Sequence[LedgerId]) -> "AsyncIterator[list[LedgerResult]]":
         """Yield the metadata of many ledgers, as `LedgerManager.read_many` does."""

@@ -5,25 +5,29 @@ admin service if a bookie has one, and otherwise from /metrics over HTTP, which 
 """
 
 import asyncio
+import math
 from collections import Counter
-from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Mapping, Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from bkctl.client.transport.handshake import NO_CREDENTIALS, Credentials
 from bkctl.client.transport.pool import BookiePool
-from bkctl.errors import BookieHandleNotAvailableError, BookKeeperError, CorruptDataError
+from bkctl.errors import BookKeeperError, CorruptDataError
 from bkctl.formats.availability import Availability
 from bkctl.formats.entry import Digester
 from bkctl.formats.events import Event
 from bkctl.formats.service_info import ADMIN_GRPC, HTTP, BookieServiceInfo
+from bkctl.metadata.api import MetadataTree
 from bkctl.metadata.cluster import read_instance_id
 from bkctl.metadata.event_history import EventHistory
 from bkctl.metadata.flat_store import missing_parents
-from bkctl.metadata.ledgers import LedgerResult
+from bkctl.metadata.ledgers import LedgerManager, LedgerResult
+from bkctl.metadata.maintenance import MaintenanceManager
 from bkctl.metadata.rack_mapping import read_racks
+from bkctl.metadata.registration import RegistrationClient
 from bkctl.metadata.store import MetadataStore
-from bkctl.monitoring.settings import PROBE_ATTEMPTS
+from bkctl.monitoring.settings import PROBE_ATTEMPTS, travel_s
 from bkctl.monitoring.snapshot import (
     BookieState,
     BookieStatistics,
@@ -39,8 +43,8 @@ from bkctl.monitoring.sources.api import Member, RunningCopies
 from bkctl.monitoring.sources.replication import ObstacleFinder, read_replication
 from bkctl.quorum.lac import NEGATIVE, lac_of_response
 from bkctl.quorum.reachability import Failure
-from bkctl.runtime.tasks import cancel
-from bkctl.streams.owners import StreamOwner, stream_owners
+from bkctl.runtime.tasks import cancel, together
+from bkctl.streams.owners import OwnerSearch, StreamOwner
 from bkctl.types import INVALID_ENTRY_ID, BookieId, LedgerId, LedgerMetadata, Versioned
 
 if TYPE_CHECKING:  # each is imported at run time only when it is needed
@@ -49,12 +53,20 @@ if TYPE_CHECKING:  # each is imported at run time only when it is needed
     from bkctl.monitoring.sources.rpc import AdminStatistics
     from bkctl.monitoring.sources.streams import StreamRows
 
+_GAPS_EVERY_S = 60
+
+
+def is_cacheable(path: str) -> bool:
+    """Return whether to watch a node. Markers and locks are too many, and are read in bulk instead."""
+    return "/underreplication/ledgers/" not in path and "/underreplication/locks/" not in path
+
 
 class LiveSource:
     """Reads a running cluster. `close` also closes `store`, unless `owns_store` is False.
 
     `interval_ms` is the interval at which bookies are asked to send statistics. `credentials` and `access`
-    replace those of the process for bookies and for their admin services.
+    replace those of the process for bookies and for their admin services. `cache` is a `WatchedTree` for
+    the store's session and for `is_cacheable`, which this source closes.
     """
 
     def __init__(
@@ -66,26 +78,43 @@ class LiveSource:
         credentials: Credentials = NO_CREDENTIALS,
         access: "AccessSettings | None" = None,
         owns_store: bool = True,
+        cache: MetadataTree | None = None,
     ) -> None:
         self._store = store
+        self._cache = cache
+        self._tree = tree = cache or store.tree
+        self._registration = RegistrationClient(tree, store.root) if cache else store.registration
+        self._ledgers = LedgerManager(tree, store.root, store.layout)  # only for single ledgers
+        self._maintenance = MaintenanceManager(tree, store.root)
+        self._lost: set[BookieId] | None = None
+        self._gaps_due_s = -math.inf
         self._owns_store = owns_store
         self._access = access
         self._interval_ms = interval_ms
         self._timeout_ms = timeout_ms
         pool_ms = PROBE_ATTEMPTS * timeout_ms  # the first probe stays in flight during its retry
+        pool_ms += int(travel_s(self.round_trip_s) * 1000)
         self._pool = BookiePool(
-            store.registration.locate,
+            self._registration.locate,
             connect_timeout_ms=pool_ms,
             read_timeout_ms=pool_ms,
             credentials=credentials,
         )
-        self._history = EventHistory(store.tree, store.root)
+        self._history = EventHistory(tree, store.root)
         self._obstacles = ObstacleFinder(store.ledgers)
         self._infos: dict[BookieId, BookieServiceInfo] = {}  # only of registered bookies
         self._admin: AdminStatistics | None = None
         self._http: HttpStatistics | None = None
         self._streams: StreamRows | None = None
         self._shard_check: asyncio.Task[list[BookieId]] | None = None
+
+    @property
+    def round_trip_s(self) -> float:
+        return self._store.tree.pace.round_trip_s
+
+    @property
+    def responded_s(self) -> float:
+        return self._store.tree.pace.responded_s
 
     async def identity(self) -> ClusterIdentity:
         store = self._store
@@ -101,7 +130,7 @@ class LiveSource:
         holders, refusing, gaps = await asyncio.gather(
             store.migration.holders(),
             self._newer_bookies(),
-            missing_parents(store.tree, store.root, thorough=False),
+            self._missing_parents(),
         )
         blockers = tuple(holder.name for holder in holders if not holder.follows)
         followed = store.migration.followed
@@ -109,6 +138,14 @@ class LiveSource:
         return StoreState(
             migration.phase.value, migration.target, text, blockers, tuple(refusing), new_uri, tuple(gaps)
         )
+
+    async def _missing_parents(self) -> list[str]:
+        """Check a flat store for gaps. That reads all parents, so a good result is kept for a while."""
+        if (now_s := asyncio.get_running_loop().time()) < self._gaps_due_s:
+            return []
+        if not (gaps := await missing_parents(self._store.tree, self._store.root, thorough=False)):
+            self._gaps_due_s = now_s + _GAPS_EVERY_S
+        return gaps
 
     async def _newer_bookies(self) -> list[BookieId]:
         """Check the shards in a task that outlives a poll's timeout, so that a slow check still finishes."""
@@ -122,8 +159,17 @@ class LiveSource:
         return await self._history.read()
 
     async def members(self) -> list[Member]:
-        with_cookie = set(await self._store.cookies.list())
-        registered = await self._store.registration.sets()
+        if self._cache is not None and self._lost is not None:
+            await self._store.tree.exists(self._store.root)  # the cache would hide a silent store
+        cookies, registered, reserved = await together(
+            self._registration.all(), self._registration.sets(), self._maintenance.state_or_empty()
+        )
+        with_cookie = set(cookies)
+        if self._cache is not None and (with_cookie - registered.registered).difference(self._lost or ()):
+            # The cached lists may be of different ages, and then miss a bookie that is changing its mode.
+            registered = await self._store.registration.sets()
+        self._lost = with_cookie - registered.registered
+        infos = await self._registration.service_infos(sorted(registered.registered))
         states = dict.fromkeys(with_cookie, BookieState.LOST)
         states |= dict.fromkeys(registered.readonly, BookieState.READONLY)
         states |= dict.fromkeys(registered.writable, BookieState.WRITABLE)
@@ -131,26 +177,26 @@ class LiveSource:
             del self._infos[bookie_id]
             if self._admin is not None:
                 self._admin.forget(bookie_id)
-        members = await asyncio.gather(
-            *(
-                self._member(bookie_id, state, has_cookie=bookie_id in with_cookie)
-                for bookie_id, state in sorted(states.items())
-            )
-        )
+        members = [
+            self._member(bookie_id, state, infos.get(bookie_id), has_cookie=bookie_id in with_cookie)
+            for bookie_id, state in sorted(states.items())
+        ]
         maintenance = {
             each.bookie_id: Maintenance(each.since_ms, each.until_ms, each.holder, each.reason)
-            for each in (await self._store.maintenance.state_or_empty()).reservations
+            for each in reserved.reservations
             if each.is_maintenance
         }
         return [replace(member, maintenance=maintenance.get(member.bookie_id)) for member in members]
 
-    async def _member(self, bookie_id: BookieId, state: BookieState, *, has_cookie: bool) -> Member:
-        if state is BookieState.LOST:
-            return Member(bookie_id, state, has_cookie=has_cookie)
-        try:
-            info = await self._store.registration.service_info(bookie_id)
-        # The bookie has just unregistered, or its registration is corrupt.
-        except (BookieHandleNotAvailableError, CorruptDataError):
+    def _member(
+        self,
+        bookie_id: BookieId,
+        state: BookieState,
+        info: BookieServiceInfo | Exception | None,
+        *,
+        has_cookie: bool,
+    ) -> Member:
+        if not isinstance(info, BookieServiceInfo):  # it has no registration, or a corrupt one
             return Member(bookie_id, state, has_cookie=has_cookie)
         self._infos[bookie_id] = info
         endpoints = tuple(Endpoint(e.protocol, e.host, e.port) for e in info.endpoints)
@@ -172,9 +218,7 @@ class LiveSource:
             if self._admin is None:
                 from bkctl.monitoring.sources.rpc import AdminStatistics
 
-                self._admin = AdminStatistics(
-                    self._store.registration, self._interval_ms, access=self._access
-                )
+                self._admin = AdminStatistics(self._registration, self._interval_ms, access=self._access)
             return await self._admin.latest(member.bookie_id)
         if info.address_of(HTTP) is not None:
             from bkctl.admin.endpoint import find_endpoint
@@ -189,9 +233,9 @@ class LiveSource:
         return None
 
     async def replication(self) -> Replication:
-        found = await read_replication(self._store.tree, self._store.root)
+        found = await read_replication(self._tree, self._store.root)
         if stored_s := found.lost_bookie_delay_s:
-            delay_s = (await self._store.maintenance.state_or_empty()).configured_delay_s(stored_s)
+            delay_s = (await self._maintenance.state_or_empty()).configured_delay_s(stored_s)
             found = replace(found, configured_delay_s=None if delay_s == stored_s else delay_s)
         if not found.marks:
             return found
@@ -217,8 +261,8 @@ class LiveSource:
             self._streams = StreamRows(self._store, self._timeout_ms)
         return await self._streams.read()
 
-    async def stream_owners(self) -> Mapping[LedgerId, StreamOwner]:
-        return await stream_owners(self._store.tree, self._store.root)
+    async def search_streams(self, search: OwnerSearch) -> None:
+        await search.run(self._store.tree, self._store.root)
 
     async def stream_needs(self, owner: StreamOwner, ledger_id: LedgerId) -> bool:
         from bkctl.monitoring.sources.streams import needs_ledger
@@ -227,18 +271,23 @@ class LiveSource:
 
     async def racks(self) -> Mapping[str, str | None]:
         try:
-            return await read_racks(self._store.tree, self._store.root)
+            return await read_racks(self._tree, self._store.root)
         except CorruptDataError:  # clients also ignore a corrupt mapping
             return {}
 
-    def ledger_ranges(self, stray: Callable[[str], None], first: int) -> AsyncIterator[list[LedgerId]]:
-        return self._store.ledgers.ranges(stray, first=first)
+    def scan_ledgers(
+        self, stray: Callable[[str], None], first: int, *, newest_first: bool
+    ) -> AsyncGenerator[list[LedgerResult], None]:
+        return self._store.ledgers.scan(stray, first=first, newest_first=newest_first)
+
+    async def estimate_ledgers(self) -> int:
+        return await self._store.ledgers.estimate_count()
 
     def read_ledgers(self, ledger_ids: Sequence[LedgerId]) -> AsyncIterator[list[LedgerResult]]:
         return self._store.ledgers.read_many(ledger_ids)
 
     async def ledger(self, ledger_id: LedgerId) -> Versioned[LedgerMetadata]:
-        return await self._store.ledgers.read(ledger_id)
+        return await self._ledgers.read(ledger_id)
 
     async def lac(self, ledger_id: LedgerId, metadata: LedgerMetadata, bookie_id: BookieId) -> int:
         digester = Digester.of(metadata)
@@ -262,5 +311,7 @@ class LiveSource:
         if self._streams is not None:
             await self._streams.close()
         await self._pool.close()
+        if self._cache is not None:
+            await self._cache.close()
         if self._owns_store:
             await self._store.close()

@@ -5,12 +5,13 @@ their locks. Nothing is modified. If there are many markers, only the locked one
 are read, and the rest are counted.
 """
 
-import asyncio
 from collections.abc import Collection
+from contextlib import aclosing, suppress
 from dataclasses import replace
 from itertools import islice
+from operator import itemgetter
 
-from bkctl.errors import CorruptDataError, MetadataSerializationError, NoSuchLedgerOnMetadataServerError
+from bkctl.errors import CorruptDataError, MetadataStoreError
 from bkctl.formats.underreplication import Check
 from bkctl.metadata.api import MetadataTree
 from bkctl.metadata.deletion_pause import are_deletions_paused
@@ -20,34 +21,34 @@ from bkctl.monitoring.ledger_scan import ledger_row
 from bkctl.monitoring.snapshot import LedgerRow, Replication, ReplicationMarker
 from bkctl.monitoring.sources.obstacles import Obstacle, find_obstacle
 from bkctl.placement.hosts import NO_HOSTS, Hosts
-from bkctl.types import BookieId, LedgerId
+from bkctl.runtime.tasks import together
+from bkctl.types import BookieId, LedgerId, LedgerMetadata
 
 MARKERS_READ_MAX = 200
 _LOCKED_MAX = 50  # how many of these may be markers of locked ledgers
-_LISTS_MAX = 200  # child listings to spend on counting markers
 
 
 async def read_replication(tree: MetadataTree, root: str) -> Replication:
     """Read the current state of autorecovery. Raises MetadataStoreError."""
     stored = Underreplication(tree, root)
-    processes, auditor, audited, switched_off, delay_s, checked_ms = await asyncio.gather(
-        stored.processes(),
-        stored.auditor(),
-        stored.ever_audited(),
-        stored.disabled_stat(),
-        stored.lost_bookie_delay_s(),
-        stored.last_check_ms(Check.ALL_LEDGERS),
+    election, settings, marked = await together(
+        together(stored.processes(), stored.auditor(), stored.ever_audited()),
+        together(
+            stored.disabled_stat(),
+            stored.lost_bookie_delay_s(),
+            stored.last_check_ms(Check.ALL_LEDGERS),
+            are_deletions_paused(tree, root),
+        ),
+        _first_markers(stored),
     )
-    (ledger_ids, count, complete), deletions_paused = await asyncio.gather(
-        _list_marked(stored), are_deletions_paused(tree, root)
-    )
-    locks = {lock.ledger_id: lock for lock in await stored.locks()} if ledger_ids else {}
+    processes, auditor, audited = election
+    switched_off, delay_s, checked_ms, deletions_paused = settings
+    listed, count, complete = marked
+    locks = {lock.ledger_id: lock for lock in await stored.locks()} if listed else {}
     first = list(locks)[:_LOCKED_MAX]
-    chosen = sorted(
-        {*first, *islice((i for i in ledger_ids if i not in first), MARKERS_READ_MAX - len(first))}
-    )
+    others = islice((each for each in listed if each[0] not in first), MARKERS_READ_MAX - len(first))
+    markers = sorted([*await stored.read_markers(first), *others], key=itemgetter(0))
     names = {process.session: process.bookie_id for process in processes if process.session}
-    markers = await stored.read_markers(chosen)
     return Replication(
         enabled=switched_off is None,
         switched_off_ms=None if switched_off is None else switched_off.ctime_ms,
@@ -57,24 +58,31 @@ async def read_replication(tree: MetadataTree, root: str) -> Replication:
         lost_bookie_delay_s=delay_s,
         checked_all_ms=checked_ms,
         mark_count=count,
-        lock_count=len(locks) if ledger_ids else None,
+        lock_count=len(locks) if listed else None,
         worker_count=len(processes) or None,
-        busy_count=len({lock.session for lock in locks.values()}) if ledger_ids else None,
+        busy_count=len({lock.session for lock in locks.values()}) if listed else None,
         complete=complete,
         deletions_paused=deletions_paused,
         marks=tuple(_describe_marker(each, locks.get(each[0]), names) for each in markers),
     )
 
 
-async def _list_marked(stored: Underreplication) -> tuple[list[LedgerId], int, bool]:
-    """Return the first under-replicated ledgers, the total count, and whether that count is complete."""
-    ledger_ids: list[LedgerId] = []
-    async for found in stored.list_marked():
-        ledger_ids += found
-        if len(ledger_ids) > MARKERS_READ_MAX:
-            count, complete = await stored.count_marked(_LISTS_MAX)
-            return ledger_ids[:MARKERS_READ_MAX], max(count, len(ledger_ids)), complete
-    return ledger_ids, len(ledger_ids), True
+async def _first_markers(stored: Underreplication) -> tuple[list[ScannedMarker], int, bool]:
+    """Return the first markers, the total count, and whether that count is complete."""
+    markers: list[ScannedMarker] = []
+    async with aclosing(stored.scan_markers()) as scanned:
+        async for marker in scanned:
+            markers.append(marker)
+            if len(markers) > MARKERS_READ_MAX:
+                break
+        else:
+            return markers, len(markers), True
+    count, complete = 0, False
+    with suppress(MetadataStoreError):  # a lower bound still shows the incident
+        async for part in stored.marker_counts():
+            count += part
+        complete = True
+    return markers[:MARKERS_READ_MAX], max(count, len(markers)), complete
 
 
 def _describe_marker(
@@ -126,29 +134,22 @@ class ObstacleFinder:
         if bookies != self._bookies:
             self._bookies = bookies
             self._known.clear()
-        markers = await asyncio.gather(*map(self._annotate_marker, replication.marks))
-        self._known = {
-            marker.ledger_id: self._known[marker.ledger_id]
-            for marker in markers
-            if marker.ledger_id in self._known
+        known = {
+            m.ledger_id: self._known[m.ledger_id] for m in replication.marks if m.ledger_id in self._known
         }
+        unknown = [LedgerId(m.ledger_id) for m in replication.marks if m.ledger_id not in known]
+        async for group in self._ledgers.read_many(unknown):
+            for ledger_id, metadata in group:
+                if isinstance(metadata, LedgerMetadata):
+                    known[ledger_id] = ledger_row(ledger_id, metadata), find_obstacle(metadata, *bookies)
+        self._known = {ledger_id: facts for ledger_id, facts in known.items() if facts[0].state == "CLOSED"}
+        markers = (
+            _annotated(m, *known[m.ledger_id]) if m.ledger_id in known else m for m in replication.marks
+        )
         return replace(replication, marks=tuple(markers))
 
-    async def _annotate_marker(self, marker: ReplicationMarker) -> ReplicationMarker:
-        facts = self._known.get(marker.ledger_id)
-        if facts is None:
-            try:
-                metadata = (await self._ledgers.read(LedgerId(marker.ledger_id))).value
-            except (NoSuchLedgerOnMetadataServerError, MetadataSerializationError):
-                return marker
-            facts = ledger_row(LedgerId(marker.ledger_id), metadata), find_obstacle(metadata, *self._bookies)
-            if metadata.closed:
-                self._known[marker.ledger_id] = facts
-        row, found = facts
-        bookies = (*row.bookies, *row.former_bookies)
-        marker = replace(marker, length_bytes=row.length_bytes, owner=row.owner, bookies=bookies)
-        return _with_obstacle(marker, found)
 
-
-def _with_obstacle(marker: ReplicationMarker, found: Obstacle | None) -> ReplicationMarker:
+def _annotated(marker: ReplicationMarker, row: LedgerRow, found: Obstacle | None) -> ReplicationMarker:
+    bookies = (*row.bookies, *row.former_bookies)
+    marker = replace(marker, length_bytes=row.length_bytes, owner=row.owner, bookies=bookies)
     return marker if found is None else replace(marker, obstacle=found.reason, unreadable=found.unreadable)

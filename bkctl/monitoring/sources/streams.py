@@ -11,7 +11,7 @@ from bkctl.formats.log_record import TXID_MAX
 from bkctl.formats.log_segment import Truncation
 from bkctl.metadata.store import MetadataStore
 from bkctl.monitoring.snapshot import StreamRow
-from bkctl.runtime.tasks import map_concurrently
+from bkctl.runtime.tasks import map_concurrently, together
 from bkctl.streams.lock import owner_of
 from bkctl.streams.owners import StreamOwner
 from bkctl.streams.positions import Positions
@@ -20,7 +20,7 @@ from bkctl.streams.store import StreamStore
 from bkctl.types import LedgerId
 
 STREAMS_MAX = 100
-_AT_ONCE = 16
+_AT_ONCE = 50
 
 
 def namespace_path() -> str:
@@ -60,13 +60,15 @@ class StreamRows:
             return StreamRow(name, "error", error=str(error))
 
     async def _read(self, name: str) -> StreamRow:
-        max_txid = await self._store.max_txid(name)
-        segments = await self._store.segments(name)
-        writer = await owner_of(self._store, name)
+        (max_txid, segments), writer, subscribers = await together(
+            together(self._store.max_txid(name), self._store.segments(name)),
+            owner_of(self._store, name),
+            Upkeep(self._store, self._client, name).subscribers(),
+        )
         positions = Positions(self._store, self._client, name, b"")
         last = await positions.last() if segments else None
         lags: list[tuple[float, str]] = []
-        for subscriber in await Upkeep(self._store, self._client, name).subscribers():
+        for subscriber in subscribers:
             behind: int | None = 0
             if last is not None and subscriber.position < last.dlsn:
                 behind = await positions.count_after(subscriber.position, last)

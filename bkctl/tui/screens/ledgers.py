@@ -7,8 +7,7 @@ from rich.text import Text
 from textual.app import ComposeResult
 
 from bkctl.filters.conditions import UNKNOWN
-from bkctl.monitoring.ledger_filter import ledger_test, query_of
-from bkctl.monitoring.ledger_scan import SORT_KEYS, WINDOW_MAX, sort_ledgers
+from bkctl.monitoring.ledger_filter import SORT_KEYS, WINDOW_MAX, ledger_test, query_of, sort_ledgers
 from bkctl.monitoring.snapshot import LedgerPage, LedgerQuery, LedgerRow
 from bkctl.runtime.timestamps import now_ms
 from bkctl.tui import numbers
@@ -23,8 +22,9 @@ class Ledgers(View):
     """Shows a page of ledgers. If `subject` is a bookie id, the initial filter selects its ledgers."""
 
     HELP: ClassVar[str] = (
-        "Filter: words, state=open|in_recovery|closed, bookie=ID, entries>1000, size>1.5G, age>30d. "
-        "PgDn beyond the end shows the next page. ✗ marks under-replicated ledgers and failed bookies."
+        "Filter: words, ledger=ID, state=open|in_recovery|closed, bookie=ID, entries>1000, size>1.5G, "
+        "age>30d. PgDn beyond the end shows the next page. "
+        "✗ marks under-replicated ledgers and failed bookies."
     )
 
     asked: LedgerQuery
@@ -66,6 +66,10 @@ class Ledgers(View):
         first = page.query.offset
         window = f"{first + 1:,}-{first + len(page.rows):,}" if page.rows else "0"
         all_ledgers = "?" if counts is None else f"{counts.ledgers:,}{'' if counts.complete else '+'}"
+        if counts is not None and counts.estimated_total:
+            all_ledgers = f"~{counts.estimated_total:,}"
+        if page.searched is not None:
+            return f"{window} of {page.matched:,}+ (searched {page.searched:,} of {all_ledgers})"
         return f"{window} of {page.matched:,} ({all_ledgers} in all, {frame.age(frame.snapshot.page)} ago)"
 
     @property
@@ -79,6 +83,8 @@ class Ledgers(View):
             self.table.show((), frame.palette)
             return
         self.table.empty = "no ledger matches" if page.matched == 0 else "nothing on this page"
+        if page.searched is not None:
+            self.table.empty = frame.error_text(frame.snapshot.page) or "still searching …"
         self.table.sort_key, self.table.descending = page.query.sort, page.query.descending
         self.table.show(page.rows, frame.palette)
 

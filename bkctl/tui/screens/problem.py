@@ -110,6 +110,8 @@ class ProblemView(View):
                 text = ", ".join(filter(None, (row.state.lower(), row.owner)))
                 rows.setdefault(row.ledger_id, AffectedLedger(row.ledger_id, text))
         matched = page.matched if page is not None and page.query == self.asked else None
+        if page is not None and page.searched is not None and not matched:
+            matched = None
         is_counted = matched is not None or not bookie_id
         count = max(matched or 0, len(rows)) if is_counted else 0
         self._ledgers.empty = "none is known" if is_counted else "loading …"

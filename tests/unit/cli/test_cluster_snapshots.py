@@ -372,7 +372,7 @@ def heal_at(cluster: FakeMonitoredCluster, look: int) -> None:
 
 def test_a_part_of_the_ledgers_is_not_enough(bkctl: Bkctl, cluster: FakeMonitoredCluster) -> None:
     cluster.source.ledgers = {LedgerId(number): ledger((0, 1)) for number in range(70)}
-    cluster.source.fails["ledger", LedgerId(69)] = MetadataUnreachableError("connection loss")
+    cluster.source.fails["ledger", LedgerId(0)] = MetadataUnreachableError("connection loss")
     heal_at(cluster, 3)
     assert wait(bkctl, "--code", "BOOKIE_LOST") == (0, [])  # no ledger has to do with that
     assert cluster.looks == 1

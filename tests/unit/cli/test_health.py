@@ -274,7 +274,9 @@ def test_nagios_has_a_code_for_everything(bkctl: Bkctl, cluster: FakeMonitoredCl
     assert line == "BOOKKEEPER CRITICAL - METADATA_UNREACHABLE no server answered at zk1:2181"
     cluster.source.fails["ledger_ranges", None] = True
     cluster.source.fails["members", None] = True
-    assert nagios(bkctl, "--timeout", "0.4") == (3, "BOOKKEEPER UNKNOWN - no answer in time (--timeout)")
+    code, line = nagios(bkctl, "--timeout", "0.4")
+    assert (code, "CRITICAL - METADATA_UNREACHABLE no response" in line) == (2, True)
+    assert nagios(bkctl, "--timeout", "0.04") == (3, "BOOKKEEPER UNKNOWN - no answer in time (--timeout)")
 
 
 def test_nagios_without_a_cluster_is_unknown(bkctl: Bkctl) -> None:

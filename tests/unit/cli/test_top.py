@@ -51,6 +51,8 @@ COUNTS = {
     "streams_error": "",
     "shared_host": 0,
     "single_replica": 0,
+    "estimated_total": None,
+    "streams_checked": [],
     "bookies_in_maintenance": [],
     "only_in_maintenance": 0,
     "blocked": 0,

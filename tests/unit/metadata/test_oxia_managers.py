@@ -85,7 +85,7 @@ async def test_parents_are_never_pruned(server: OxiaServer) -> None:
     async with opened(server) as store:
         marks, ledger_id = store.underreplication, LedgerId(await create(store))
         await marks.add_missing(ledger_id, [A], 1)
-        assert (await marks.any_marked(), await marks.count_marked(1)) == (True, (1, True))
+        assert (await marks.any_marked(), [n async for n in marks.marker_counts()]) == (True, [1])
         before = set(server.keys())
         await store.ledgers.delete(ledger_id)
         assert await marks.unmark(ledger_id, 0)
@@ -93,7 +93,7 @@ async def test_parents_are_never_pruned(server: OxiaServer) -> None:
             "L0001",
             "urL0000000001",
         ]
-        assert (await marks.any_marked(), await marks.count_marked(1)) == (False, (0, True))
+        assert (await marks.any_marked(), [n async for n in marks.marker_counts()]) == (False, [0])
 
 
 async def test_ledgers_without_parents_are_listed_saved_and_reconnected(server: OxiaServer) -> None:

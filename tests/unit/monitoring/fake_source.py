@@ -27,6 +27,7 @@ from bkctl.monitoring.snapshot import (
     StreamRow,
 )
 from bkctl.monitoring.sources.api import Member, RunningCopies
+from bkctl.runtime.batches import batched
 from bkctl.streams.owners import StreamOwner
 from bkctl.types import BookieId, EntryId, LedgerId, LedgerMetadata, MetadataState, Segment, Versioned
 
@@ -124,6 +125,8 @@ class FakeSource:
     strays: list[str] = field(default_factory=list)
     calls: list[str] = field(default_factory=list)
     closed: bool = False
+    round_trip_s: float = 0.0
+    responded_s: float = 0.0
     copies: RunningCopies = field(default_factory=RunningCopies)
 
     def add_bookies(self, count: int) -> None:
@@ -169,9 +172,9 @@ class FakeSource:
     async def streams(self) -> tuple[StreamRow, ...]:
         return ()
 
-    async def stream_owners(self) -> dict[LedgerId, StreamOwner]:
+    async def search_streams(self, search):
         await self._called("stream_owners", None)
-        return dict(self.owners)
+        search.owners |= self.owners
 
     async def stream_needs(self, owner: StreamOwner, ledger_id: LedgerId) -> bool:
         return ledger_id not in self.truncated
@@ -195,13 +198,19 @@ class FakeSource:
     async def racks(self) -> dict[str, str | None]:
         return self.rack_mapping
 
-    async def ledger_ranges(self, stray: Callable[[str], None], first: int) -> AsyncIterator[list[LedgerId]]:
+    def ledger_ids(self) -> Sequence[int]:
+        return sorted(self.ledgers)
+
+    async def estimate_ledgers(self) -> int:
+        return len(self.ledger_ids())
+
+    async def scan_ledgers(self, stray: Callable[[str], None], first: int, *, newest_first: bool):
         await self._called("ledger_ranges", None)
         for path in self.strays:
             stray(path)
-        ledger_ids = sorted(i for i in self.ledgers if i >= first)
-        for start in range(0, len(ledger_ids), 1000):
-            yield ledger_ids[start : start + 1000]
+        for batch in batched((i for i in self.ledger_ids()[:: -1 if newest_first else 1] if i >= first), 64):
+            async for group in self.read_ledgers(batch):
+                yield group
 
     async def read_ledgers(self, ledger_ids: Sequence[LedgerId]) -> AsyncIterator[list[LedgerResult]]:
         found: list[LedgerResult] = []

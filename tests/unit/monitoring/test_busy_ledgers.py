@@ -43,7 +43,7 @@ def rates(snapshot: Snapshot) -> list[tuple[int, float | None]]:
 
 async def test_the_busiest_ledgers_are_found_at_a_constant_cost_and_replaced_when_they_close() -> None:
     cluster = Cluster()
-    cluster.poller.scanner._query = LedgerQuery(state="CLOSED")  # the user's filter has no effect
+    cluster.poller.scanner.select(LedgerQuery(state="CLOSED"))  # the user's filter has no effect
     await cluster.poller.scanner.scan_once()
     cluster.rates = {2: 50, 31: 900, 17: 300, 44: 5}
     assert rates(await cluster.after(45)) == [(31, 900), (17, 300), (2, 50)]

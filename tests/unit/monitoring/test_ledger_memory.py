@@ -21,7 +21,7 @@ def peak_bytes(count: int, query: LedgerQuery) -> int:
     """Of a second pass over that many ledgers: the first shows what it has early, and cuts it then."""
 
     async def look() -> int:
-        source = MadeUp(count=count, at_a_time=1_000, kinds=tuple(shapes(10)))
+        source = MadeUp(count=count, kinds=tuple(shapes(10)))
         source.add_bookies(10)
         collector = ClusterPoller(source, PollerSettings(slice_pause_ms=0), FakeClock())
         collector.select(query=query)

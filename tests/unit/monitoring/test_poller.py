@@ -291,17 +291,13 @@ def test_a_pass_finds_by_values_patterns_and_the_inverse(query: LedgerQuery, fou
     staged(story)
 
 
-def test_a_pass_stops_when_its_time_is_up_and_says_so(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(
-        "bkctl.monitoring.ledger_scan._SLACK_MS", 600_000
-    )  # it stops by itself, and is not cut off
-
+def test_a_pass_stops_when_its_time_is_up_and_says_so() -> None:
     async def story(stage: Stage) -> None:
         stage.collector = ClusterPoller(stage.source, replace(QUICK, scan_ms_max=0), stage.clock)
         stage.source.ledgers = {LedgerId(n): ledger((0, 1)) for n in range(500)}
         counts = (await stage.passed()).counts.value
         assert counts is not None
-        assert (counts.ledgers, counts.complete) == (64, False)
+        assert (counts.ledgers, counts.complete, counts.estimated_total) == (64, False, 500)
 
     staged(story)
 

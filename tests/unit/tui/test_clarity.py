@@ -26,7 +26,7 @@ def with_page(ledger_ids, query):
     scan = LedgerScan(query)
     for ledger_id in ledger_ids:
         scan.add(ledger_id, ledger((0, 1)))
-    return snapshot(page=Reading(scan.page(), START_MS))
+    return snapshot(page=Reading(scan.pages.page(complete=True), START_MS))
 
 
 def test_the_bars_name_the_displayed_ledger_and_the_read_only_mode(last):

@@ -8,8 +8,7 @@ import pytest
 
 from bkctl.cli.shared.snapshots import create_poller
 from bkctl.metadata.store import MetadataStore
-from bkctl.monitoring.ledger_filter import query_of
-from bkctl.monitoring.ledger_scan import SORT_KEYS
+from bkctl.monitoring.ledger_filter import SORT_KEYS, query_of
 from bkctl.monitoring.snapshot import LedgerQuery
 from bkctl.tui.app import _VIEWS
 from bkctl.tui.equivalents import ledgers_by_query

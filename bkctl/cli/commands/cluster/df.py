@@ -159,11 +159,10 @@ async def _poll_bookies(*, with_racks: bool) -> "tuple[Snapshot, Mapping[str, st
 
     store = await open_store()
     settings = single_snapshot_settings() | {"statistics": False, "replication": False}
-    settings["refresh_wait_ms"] = settings["timeout_ms"] + 250  # so that the snapshot includes timeouts
     collector = create_poller(store, **settings)
     try:
         racks = await read_racks(store.tree, store.root) if with_racks else {}
-        return await collector.refresh(), racks
+        return await collector.poll_once(), racks
     finally:
         await collector.close()
 

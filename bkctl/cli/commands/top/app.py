@@ -146,7 +146,9 @@ def _last(path: Path) -> "Snapshot":
         recording.close()
 
 
-async def _collector(refresh_ms: int, timeout_ms: int = _TIMEOUT_MS) -> "ClusterPoller":
+async def _collector(
+    refresh_ms: int, timeout_ms: int = _TIMEOUT_MS, *, watches: bool = True
+) -> "ClusterPoller":
     """Create the cluster poller. Raises MetadataStoreError if the store is unavailable."""
     from bkctl.cli.shared.snapshots import create_poller, open_store
     from bkctl.monitoring.settings import STREAMS_EVERY_MS
@@ -158,6 +160,7 @@ async def _collector(refresh_ms: int, timeout_ms: int = _TIMEOUT_MS) -> "Cluster
         streams_every_ms=STREAMS_EVERY_MS,
         history_every_ms=_HISTORY_EVERY_MS,
         busiest_max=_BUSIEST_MAX,
+        watches=watches,
     )
 
 
@@ -166,7 +169,7 @@ async def _take_snapshot(record: Path | None) -> "Snapshot":
     from bkctl.cli.shared.snapshots import response_timeout_ms
     from bkctl.monitoring.recording import Recorder
 
-    collector = await _collector(_ONCE_INTERVAL_MS, max(response_timeout_ms(), _TIMEOUT_MS))
+    collector = await _collector(_ONCE_INTERVAL_MS, max(response_timeout_ms(), _TIMEOUT_MS), watches=False)
     try:
         with open_ended_progress("scanning") as update:
             collector.scanner.on_progress = lambda count: update(count, "ledgers")

@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 
@@ -106,7 +107,7 @@ async def test_members_are_not_reported_without_the_store(monkeypatch: pytest.Mo
     async def away(*_: object) -> None:
         raise MetadataUnreachableError("gone")
 
-    monkeypatch.setattr(store.registration, "service_info", away)
+    monkeypatch.setattr(store.registration, "service_infos", away)
     with pytest.raises(MetadataUnreachableError):
         await source_of(store).members()
     await store.close()
@@ -249,10 +250,13 @@ def test_very_many_marks_are_counted_and_some_of_them_read(play: Callable[[Story
         assert (found.mark_count, found.lock_count, found.complete) == (MARKERS_READ_MAX + 100, 1, True)
         assert [m.ledger_id for m in found.marks] == [*ledger_ids[: MARKERS_READ_MAX - 1], ledger_ids[-1]]
         assert found.marks[-1].worker == "w"
-        marks = Underreplication(tree, root)
-        lists = 1 + 1 + 3 + 4  # of folders: two groups of digits differ
-        assert await marks.count_marked(lists) == (MARKERS_READ_MAX + 100, True)
-        assert (await marks.count_marked(lists - 1))[1] is False
+        with patch.object(Underreplication, "marker_counts", side_effect=MetadataUnreachableError("gone")):
+            partial = await read_replication(tree, root)
+        assert (partial.mark_count, partial.complete, partial.marks) == (
+            MARKERS_READ_MAX + 1,
+            False,
+            found.marks,
+        )
 
     play(story)
 
