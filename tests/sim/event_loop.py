@@ -6,8 +6,9 @@ callback ends the simulation. A task's unexpected exception is reported at the e
 
 import asyncio
 import math
+import sys
 from collections import deque
-from collections.abc import Awaitable, Callable, Coroutine, Iterator
+from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Iterator
 from contextlib import contextmanager, suppress
 from typing import Any
 
@@ -53,8 +54,8 @@ class _Task(asyncio.Task[Any]):
         return self.place
 
 
-def _switch_to(loop: Any, task: Any = None) -> tuple[Any, Any]:
-    """Set the running loop and its current task, and return the previous pair.
+def _switch_to(loop: Any, task: Any = None, hooks: Any = None) -> tuple[Any, Any, Any]:
+    """Set the running loop, its current task and its generator hooks, and return the previous ones.
 
     A task of one process may run the loop of another, for example to kill it. Python 3.14 allows only one
     current task for each thread, so the outer task must be left meanwhile.
@@ -66,7 +67,9 @@ def _switch_to(loop: Any, task: Any = None) -> tuple[Any, Any]:
     asyncio._set_running_loop(loop)
     if task:
         asyncio._enter_task(loop, task)
-    return outer_loop, outer_task
+    outer_hooks = sys.get_asyncgen_hooks()
+    sys.set_asyncgen_hooks(*(hooks or (None, loop.close_generator)))
+    return outer_loop, outer_task, outer_hooks
 
 
 class SimLoop(asyncio.AbstractEventLoop):
@@ -228,6 +231,15 @@ class SimLoop(asyncio.AbstractEventLoop):
         task.__init__(coro, loop=self, name="")  # type: ignore[misc]
         self._tasks.append(task)
         return task
+
+    def close_generator(self, generator: AsyncGenerator[Any]) -> None:
+        """Close an abandoned generator in a task, as asyncio does."""
+
+        async def close() -> None:
+            await generator.aclose()
+
+        if not self.over:
+            self.call_soon(lambda: self.over or self.create_task(close()))
 
     def run_in_executor(  # type: ignore[override]
         self, _executor: Any, func: Callable[..., Any], *args: Any

@@ -42,7 +42,7 @@ DOCUMENTED = {
     r"\.min_(racks|regions)$": (0,),
 }
 DISABLED_BY_ZERO = (
-    r"add_quorum|linger|changes_max|explicit_lac|open_timeout|quarantine|slow_|refresh|weight_m"
+    r"add_quorum|linger|changes_max|explicit_lac|open_timeout|quarantine|slow_|refresh|weight_m|per_s"
 )
 
 _PACKAGES = ("client", "client.prometheus", "streams", "operations", "testing")

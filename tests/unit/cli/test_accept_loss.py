@@ -117,10 +117,10 @@ def test_the_cookie_stays_if_the_last_listing_ends_early(
 ) -> None:
     ranges, listings = LedgerManager.ranges, itertools.count()
 
-    async def fails_later(*arguments: Any) -> AsyncIterator[list[LedgerId]]:
+    async def fails_later(*arguments: Any, **options: Any) -> AsyncIterator[list[LedgerId]]:
         if next(listings):
             raise MetadataLostError("the session has expired")
-        async for ledger_ids in ranges(*arguments):
+        async for ledger_ids in ranges(*arguments, **options):
             yield ledger_ids
 
     monkeypatch.setattr(LedgerManager, "ranges", fails_later)
