@@ -253,6 +253,7 @@ class RecoveryRead:
         self._entry_coverage = schedule.entry_coverage
         self._unanswered = set(schedule.write_set(entry_id))
         self._negatives = 0
+        self.requested: Sequence[BookieIndex] = ()  # the bookies to which the read was sent
         self.body: bytes | None = None
         self.error: BookKeeperError | None = None
 

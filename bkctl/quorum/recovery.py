@@ -21,13 +21,13 @@ This module performs no I/O and reads no clock.
 
 Source: upstream LedgerRecoveryOp, with three differences:
 
-- An entry is read from its whole write set at once, ahead of the adds.
+- Entries are read ahead of the adds. Except in a large tail, they are read from their whole write set at once.
 - If a failed bookie has no replacement, the recovery continues while every write set keeps an ack quorum.
 - The length of the ledger is read from its last entry if that entry was not rewritten.
 """
 
 import enum
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping
 
 from bkctl.errors import (
     BkctlError,
@@ -55,8 +55,10 @@ from bkctl.quorum.lac import NEGATIVE, Coverage, LacCoverage
 from bkctl.quorum.metadata_update import MetadataUpdate
 from bkctl.quorum.missing_replicas import MissingReplicas
 from bkctl.quorum.pending import PendingAdds
-from bkctl.quorum.reads import Recoverable, RecoveryRead
+from bkctl.quorum.reads import Recoverable, RecoveryRead, entry_ids_between
+from bkctl.quorum.recovery_tail import READS_MAX, RecoveryTail
 from bkctl.quorum.schedule import RoundRobinSchedule
+from bkctl.quorum.spans import Extent
 from bkctl.types import (
     INVALID_ENTRY_ID,
     BookieId,
@@ -69,8 +71,7 @@ from bkctl.types import (
     Versioned,
 )
 
-WINDOW_ENTRIES = 64  # how far reads and rewrites may run ahead of the last acknowledged rewrite
-READS_MAX = 8  # entries of unknown size that are requested, or that wait for an earlier one
+WINDOW_ENTRIES = 1024  # how far reads and rewrites may run ahead of the last acknowledged rewrite
 REWRITE_BYTES_MAX = 8 << 20  # no read starts while the unacknowledged rewrites exceed this
 
 
@@ -93,7 +94,8 @@ class LedgerRecovery:
     """The state machine of one recovery attempt. After RecoveryOutdated, the driver starts a new one.
 
     The driver calls a method for each event, and executes the returned actions. `window_entries` limits the
-    read-ahead. `lac_by_bookie` and `entries_rewritten` serve only for reporting.
+    read-ahead. So does `window_bytes`, which the driver adapts to the network. `lac_by_bookie` and
+    `entries_rewritten` serve only for reporting.
     """
 
     def __init__(
@@ -109,6 +111,7 @@ class LedgerRecovery:
         self.state = RecoveryState.MARKING
         self.lac_by_bookie: dict[BookieId, EntryId | BookKeeperError] = {}
         self.entries_rewritten = 0
+        self.window_bytes = REWRITE_BYTES_MAX
         self._digester = digester
         self._fence_only = fence_only
         self._window_entries = window_entries
@@ -122,6 +125,9 @@ class LedgerRecovery:
         self._end: EntryId | None = None  # the last entry of the ledger, once it is known
         self._lengths: dict[EntryId, int] = {}  # the length of the ledger at each entry seen
         self._reads: dict[EntryId, RecoveryRead] = {}  # in flight
+        self._unrequested = EntryId(0)  # the next entry to read in order
+        self._last_entries: dict[BookieIndex, Extent] = {}
+        self._tail = RecoveryTail(INVALID_ENTRY_ID, {})  # replaced when the fencing is complete
         self._segments: tuple[Segment, ...] = metadata.value.segments  # with the replacements
         self._pending: PendingAdds | None = None  # the rewritten entries, from REWRITING on
         self._failed: dict[BookieIndex, BookieId] = {}  # bookies to replace next
@@ -162,6 +168,9 @@ class LedgerRecovery:
         bookie_id = self.metadata.last_segment.ensemble[index]
         lac = self._lac_of(bookie_id, response)
         self.lac_by_bookie.setdefault(bookie_id, lac)
+        if not isinstance(response, BookKeeperError) and not isinstance(lac, BookKeeperError):
+            self._last_entries[index] = last = _extent_of(response)
+            self._tail.record_source(index, last.entry_id)
         if self.state is not RecoveryState.FENCING:
             return []
         if isinstance(response, BookKeeperError):
@@ -204,6 +213,8 @@ class LedgerRecovery:
         before_last = self.metadata.last_segment.first_entry_id - 1
         self._frozen_lac = EntryId(max(self._coverage.last_add_confirmed, before_last))
         self._pending = PendingAdds(self._schedule, self.ensemble, self._frozen_lac, self._digester)
+        self._tail = RecoveryTail(self._frozen_lac, self._last_entries)
+        self._unrequested = EntryId(self._frozen_lac + 1)
         return self._read_ahead()
 
     # -- reading ---------------------------------------------------------------------------------
@@ -211,24 +222,48 @@ class LedgerRecovery:
     def _read_ahead(self) -> list[Action]:
         """Read further entries, as far as the window allows."""
         assert self._pending is not None
-        first = max(self._reads, default=self._pending.last_pushed) + 1
-        last = min(self._pending.acked + self._window_entries, self._pending.last_pushed + READS_MAX)
-        if (
-            self.state is not RecoveryState.REWRITING
-            or first > last
-            or self._pending.bytes > REWRITE_BYTES_MAX
-        ):
+        pending, window_bytes = self._pending, min(self.window_bytes, REWRITE_BYTES_MAX)
+        if self.state is not RecoveryState.REWRITING or pending.bytes > window_bytes:
             return []
-        return self._read([EntryId(entry_id) for entry_id in range(first, last + 1)])
+        first = max(self._unrequested, EntryId(pending.last_pushed + 1))
+        probe = self._tail.choose_probe(first) if self._window_entries > READS_MAX else None
+        last = min(pending.acked + self._window_entries, pending.last_pushed + self._tail.reads_max(window_bytes))
+        self._unrequested = EntryId(max(first, last + 1))
+        return self._read([*entry_ids_between(first, last), *([] if probe is None else [probe])])
 
-    def _read(self, entry_ids: Sequence[EntryId]) -> list[Action]:
-        wanted: dict[tuple[BookieIndex, BookieId], list[EntryId]] = {}
+    def _read(self, entry_ids: Iterable[EntryId]) -> list[Action]:
+        """Start the reads of those entries that are not being read yet."""
+        requests: list[tuple[EntryId, BookieIndex]] = []
         for entry_id in entry_ids:
-            self._reads[entry_id] = RecoveryRead(self._schedule, entry_id)
-            ensemble = self.metadata.segment_at(entry_id).ensemble
-            for index in self._schedule.write_set(entry_id):
-                wanted.setdefault((index, ensemble[index]), []).append(entry_id)
+            if entry_id not in self._reads:
+                self._reads[entry_id] = read = RecoveryRead(self._schedule, entry_id)
+                read.requested = self._tail.first_replicas(entry_id, self._schedule.write_set(entry_id))
+                requests += ((entry_id, index) for index in read.requested)
+        return self._grouped(requests)
+
+    def _grouped(self, requests: Iterable[tuple[EntryId, BookieIndex]]) -> list[Action]:
+        wanted: dict[tuple[BookieIndex, BookieId], list[EntryId]] = {}
+        for entry_id, index in requests:
+            bookie_id = self.metadata.segment_at(entry_id).ensemble[index]
+            wanted.setdefault((index, bookie_id), []).append(entry_id)
         return [ReadForRecovery(index, bookie, tuple(ids)) for (index, bookie), ids in wanted.items()]
+
+    def sole_sources(self) -> dict[EntryId, BookieIndex]:
+        """Return the entries that are awaited from only one of their bookies, each with that bookie."""
+        return {e: read.requested[0] for e, read in self._reads.items() if self._has_other_replicas(read)}
+
+    def _has_other_replicas(self, read: RecoveryRead) -> bool:
+        return read.body is None and len(read.requested) < self._schedule.write_quorum_size
+
+    def bypass(self, index: BookieIndex) -> list[Action]:
+        """Handle a failed or slow bookie, by requesting what is awaited from it alone from all others."""
+        self._tail.avoid(index)
+        requests: list[tuple[EntryId, BookieIndex]] = []
+        for entry_id, source in self.sole_sources().items():
+            if source == index:
+                self._reads[entry_id].requested = write_set = self._schedule.write_set(entry_id)
+                requests += ((entry_id, other) for other in write_set if other != index)
+        return self._grouped(requests)
 
     def entry_read(
         self, index: BookieIndex, entry_id: EntryId, response: bytes | BookKeeperError
@@ -248,7 +283,12 @@ class LedgerRecovery:
             read.failed(index, response)
         if self.state is RecoveryState.DRAINING:
             return self._take_length(entry_id, read)
-        return self._take_entries()
+        actions = self.bypass(index) if self._has_other_replicas(read) else []
+        if entry_id == self._tail.probe and read.state is not Recoverable.PENDING:
+            is_accepted = self._tail.accept_probe(None if read.body is None else _extent_of(read.body))
+            if not is_accepted and entry_id >= self._unrequested:
+                del self._reads[entry_id]  # it is read again in its turn, so that probes do not accumulate
+        return actions + self._take_entries()
 
     def _take_entries(self) -> list[Action]:
         """Rewrite the entries that exist, in order. Stop at the first one that was never acknowledged."""
@@ -288,6 +328,7 @@ class LedgerRecovery:
         )
         assert packed_length == length
         self._lengths[entry_id] = length
+        self._tail.record_entry(Extent(entry_id, length, 1, len(payload)))
         self.entries_rewritten += 1
         actions: list[Action] = []
         if self._failed and not self._replacing:  # these failed while no add needed them
@@ -470,6 +511,11 @@ class LedgerRecovery:
         self.state = RecoveryState.DONE
         self._reads.clear()
         return [outcome]
+
+
+def _extent_of(body: bytes) -> Extent:
+    header = read_header(body)
+    return Extent(header.entry_id, header.length, 1, len(body))
 
 
 def _in_recovery(metadata: LedgerMetadata) -> LedgerMetadata | None:

@@ -30,7 +30,8 @@ from bkctl.quorum.actions import (
     WriteMetadata,
 )
 from bkctl.quorum.pending import entries_in
-from bkctl.quorum.recovery import READS_MAX, REWRITE_BYTES_MAX, WINDOW_ENTRIES, LedgerRecovery, RecoveryState
+from bkctl.quorum.recovery import REWRITE_BYTES_MAX, WINDOW_ENTRIES, LedgerRecovery, RecoveryState
+from bkctl.quorum.recovery_tail import READS_MAX
 from bkctl.types import (
     BookieId,
     BookieIndex,
