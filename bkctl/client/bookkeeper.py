@@ -473,7 +473,7 @@ class BookKeeper:
 
     @_checked_access
     async def open_ledger_no_recovery(
-        self, ledger_id: int, password: bytes = b"", *, follows: bool = False
+        self, ledger_id: int, password: bytes | None = b"", *, follows: bool = False
     ) -> LedgerReader:
         """Open a ledger for reading without fencing its writer.
 
@@ -482,7 +482,7 @@ class BookKeeper:
 
         Args:
             ledger_id: The id of the ledger.
-            password: The password with which the ledger was created.
+            password: The password with which the ledger was created. If None, the stored one is used.
             follows: Open the ledger for `tail`. The reader starts with the last add confirmed of those
                 bookies that respond, which may be too low, and the call waits while none responds.
 

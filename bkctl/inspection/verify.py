@@ -54,7 +54,7 @@ from bkctl.inspection.replica_faults import (
 )
 from bkctl.quorum.reads import ids_on, write_sets
 from bkctl.quorum.schedule import RoundRobinSchedule
-from bkctl.quorum.spans import Extent
+from bkctl.quorum.spans import OVERHEAD_BYTES, Extent
 from bkctl.replicas.reader import BATCH_BYTES, ReplicaReader
 from bkctl.runtime.batches import batched
 from bkctl.types import BookieId, BookieIndex, DigestType, LedgerId, LedgerMetadata, Versioned
@@ -196,7 +196,13 @@ async def verify_ledger(
             await turn.wait()
             stored = await read_valid_metadata(client, scope.ledger_id)
         run = _Verifier(client, reader, scope, stored, check)
-        await run.run(on_bad, on_checked)
+        if turn.is_set():
+            await run.run(on_bad, on_checked)
+        else:
+            await reader.window.wait_for_capacity()
+            count, size_bytes = _amount(scope, stored.value)
+            expected_bytes = (size_bytes + count * OVERHEAD_BYTES) * stored.value.write_quorum_size
+            await reader.window.track(asyncio.create_task(run.run(on_bad, on_checked)), expected_bytes)
         reject_unfinished_import(scope.ledger_id, stored.value)
     except NoSuchLedgerOnMetadataServerError as error:
         check.gone, check.error = True, error
@@ -209,12 +215,17 @@ async def verify_ledger(
 
 def _is_small(scope: VerificationScope, metadata: LedgerMetadata) -> bool:
     """Return whether the ledger is closed, and few entries and bytes of it are to be read."""
+    count, size_bytes = _amount(scope, metadata)
+    return metadata.closed and count <= _SMALL_ENTRIES and size_bytes <= BATCH_BYTES
+
+
+def _amount(scope: VerificationScope, metadata: LedgerMetadata) -> tuple[int, int]:
+    """Return the number of entries to read from a closed ledger, and their estimated size."""
     entries = metadata.last_entry_id + 1
-    count = (entries if scope.last is None else scope.last + 1) - scope.first
+    count = max(0, (entries if scope.last is None else scope.last + 1) - scope.first)
     if scope.sample is not None:
         count = scope.sample.size(count)
-    size_bytes = count * metadata.length // max(entries, 1)
-    return metadata.closed and count <= _SMALL_ENTRIES and size_bytes <= BATCH_BYTES
+    return count, count * metadata.length // max(entries, 1)
 
 
 class _Verifier:
@@ -254,7 +265,11 @@ class _Verifier:
         )
         if scope.bookies:
             ids = chain.from_iterable(map(self._requested_among, batched(ids, _SMALL_ENTRIES)))
-        ahead = ReadAhead(self._stored.value, self._reader.limits, self._fetch_limited, self._extent_of)
+        metadata = self._stored.value
+        replicas = min(metadata.write_quorum_size, len(scope.bookies) or metadata.write_quorum_size)
+        ahead = ReadAhead(
+            metadata, self._reader.limits, self._fetch_limited, self._extent_of, replicas=replicas
+        )
 
         def found(runs: Iterator[BadRange]) -> None:
             for run in runs:

@@ -227,7 +227,9 @@ class LedgerRecovery:
             return []
         first = max(self._unrequested, EntryId(pending.last_pushed + 1))
         probe = self._tail.choose_probe(first) if self._window_entries > READS_MAX else None
-        last = min(pending.acked + self._window_entries, pending.last_pushed + self._tail.reads_max(window_bytes))
+        last = min(
+            pending.acked + self._window_entries, pending.last_pushed + self._tail.reads_max(window_bytes)
+        )
         self._unrequested = EntryId(max(first, last + 1))
         return self._read([*entry_ids_between(first, last), *([] if probe is None else [probe])])
 

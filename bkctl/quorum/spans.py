@@ -17,7 +17,7 @@ from typing import NamedTuple
 from bkctl.types import INVALID_ENTRY_ID
 
 _FILL = 0.75  # the share of the limit that a span is expected to use, so that few probes are too far
-_OVERHEAD_BYTES = 128  # the approximate memory of an entry without its payload
+OVERHEAD_BYTES = 128  # the approximate memory of an entry without its payload
 _SPAN_ENTRIES_MIN = 5  # fewer entries are read sooner without a probe
 _SINGLES_AFTER_FAILURE = 16
 
@@ -62,6 +62,16 @@ class SpanPlanner:
         self._singles = 0  # the entries to read singly before the next probe
         self._lengths_are_wrong = False
 
+    @property
+    def entry_bytes(self) -> float:
+        """The estimated size of the next entries, or 0 if none was read."""
+        return self._entry_bytes
+
+    def widen(self, batches: int) -> None:
+        """Allow spans for at least this many batches in flight."""
+        if batches > self._limits.batches:
+            self._limits = self._limits._replace(batches=batches)
+
     def rest_fits(self) -> bool:
         """Return whether all remaining entries of the ledger form a span, which then needs no probe."""
         return (
@@ -86,7 +96,7 @@ class SpanPlanner:
             self._singles = _SINGLES_AFTER_FAILURE
             return False
         span_bytes = abs(probe.length - self._known.length)
-        self._entry_bytes = _OVERHEAD_BYTES + span_bytes / (probe.entry_id - self._known.entry_id)
+        self._entry_bytes = OVERHEAD_BYTES + span_bytes / (probe.entry_id - self._known.entry_id)
         if not self._fits(probe.length):
             self._too_far = probe
             return False
@@ -97,7 +107,7 @@ class SpanPlanner:
         """Return the number of entries in each batch of the latest span."""
         if self._lengths_are_wrong:
             return 1
-        fitting = int(self._limits.batch_bytes / max(self._entry_bytes, _OVERHEAD_BYTES))
+        fitting = int(self._limits.batch_bytes / max(self._entry_bytes, OVERHEAD_BYTES))
         return max(1, min(fitting, self._limits.batch_entries))
 
     def record_batch(self, batch: Extent | None) -> None:
@@ -105,12 +115,12 @@ class SpanPlanner:
         self._singles = max(0, self._singles - 1)
         if batch is None:
             return
-        if batch.entries > 1 and batch.size_bytes > self._limits.span_bytes + batch.entries * _OVERHEAD_BYTES:
+        if batch.entries > 1 and batch.size_bytes > self._limits.span_bytes + batch.entries * OVERHEAD_BYTES:
             self._lengths_are_wrong = True
         if batch.entry_id > self._known.entry_id:
             self._known = batch
             # The estimate falls gradually, so that one small entry among large ones causes no probe.
-            self._entry_bytes = max(_OVERHEAD_BYTES + batch.size_bytes / batch.entries, self._entry_bytes / 2)
+            self._entry_bytes = max(OVERHEAD_BYTES + batch.size_bytes / batch.entries, self._entry_bytes / 2)
 
     def _fits(self, length: int) -> bool:
         return abs(length - self._known.length) <= self._limits.span_bytes

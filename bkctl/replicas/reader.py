@@ -7,6 +7,7 @@ from itertools import islice
 
 from bkctl.client.read.batch_reads import SINGLE_READS_MIN, BatchReader, Responses
 from bkctl.client.read.in_parts import Part, read_in_parts
+from bkctl.client.read.window import ReadWindow
 from bkctl.client.transport.channel import BookieChannel
 from bkctl.errors import BookieHandleNotAvailableError, BookKeeperError, RequestTimeoutError
 from bkctl.quorum.spans import ReadLimits
@@ -27,6 +28,7 @@ class ReplicaReader:
     Attributes:
         limiter: The rate limit, which counts entries and not replicas. Callers of `read` apply it.
         limits: The read-ahead for each replica. With a rate limit, batches are small, so that it is even.
+        window: Limits the small ledgers that are read concurrently. Callers of `read` apply it.
     """
 
     def __init__(
@@ -37,6 +39,7 @@ class ReplicaReader:
         self.limits = ReadLimits(
             SINGLE_READS_MIN if self.limiter.is_limited else _BATCH_ENTRIES, BATCH_BYTES // 2, batches=4
         )
+        self.window = ReadWindow()
         self._batch_readers = defaultdict[BookieId, BatchReader](BatchReader)
         self._failures: dict[BookieId, int] = {}
         self._left_alone: dict[BookieId, tuple[float, BookKeeperError]] = {}

@@ -1,27 +1,38 @@
-"""Exports ledgers with all their entries to an archive, and resumes an export that was interrupted."""
+"""Exports ledgers with all their entries to an archive, and resumes an export that was interrupted.
 
+The archive is written in order. Meanwhile, the following ledgers are opened, and the small ones are read.
+"""
+
+import asyncio
 from bisect import bisect_left
-from collections.abc import AsyncGenerator, Sequence
-from contextlib import aclosing
+from collections.abc import AsyncGenerator, AsyncIterable, Awaitable, Iterable, Sequence
+from contextlib import aclosing, suppress
 from dataclasses import dataclass, replace
 from itertools import accumulate
 from typing import TYPE_CHECKING, BinaryIO
 
-from bkctl.client.reader import FIRST_ENTRY_ID, reject_unfinished_import
+from bkctl.client.read.window import ReadWindow
+from bkctl.client.reader import FIRST_ENTRY_ID, LedgerReader
 from bkctl.errors import BadInputError, BkctlError, CorruptDataError
 from bkctl.formats.loss_record import LossRecord
 from bkctl.operations.files import FilePath
 from bkctl.operations.ledgers.archive import ArchivedLedger, ArchiveWriter
 from bkctl.operations.ledgers.create import UNCLAIMED
+from bkctl.operations.ledgers.reading import open_reader
 from bkctl.operations.progress import ProgressCallback, notify, report_step
+from bkctl.quorum.spans import OVERHEAD_BYTES
+from bkctl.runtime.tasks import ConcurrentMap
 from bkctl.runtime.text import count_of
 from bkctl.runtime.threads import in_thread
-from bkctl.types import EntryId, LedgerId, MetadataState
+from bkctl.types import EntryId, LedgerId, LedgerMetadata, MetadataState
 
 if TYPE_CHECKING:
     from bkctl.client.bookkeeper import BookKeeper
 
 _BATCH_BYTES, _BATCH_ENTRIES = 4 << 20, 10_000
+_LEDGERS_AT_ONCE = 64
+_SMALL_BYTES = 4 << 20  # a larger ledger is read only in its turn
+AHEAD_BYTES_MAX = 32 << 20  # of the ledgers that are read before their turn
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,7 +78,9 @@ async def export_ledgers(
     writer = ArchiveWriter(destination)
     try:
         order = _resumed_first(ledger_ids, writer.existing)
-        ledgers = [await _export_ledger(client, writer, ledger_id, progress) for ledger_id in order]
+        sources = (_Source(client, ledger_id, writer.existing.get(ledger_id)) for ledger_id in order)
+        async with aclosing(_read_ahead(sources)) as prepared:
+            ledgers = [await _export_ledger(source, writer, progress) async for source in prepared]
         writer.finish()
     except BaseException:
         writer.leave()
@@ -75,13 +88,42 @@ async def export_ledgers(
     return LedgerExportResult(tuple(ledgers))
 
 
+async def _read_ahead(sources: Iterable["_Source"]) -> AsyncGenerator["_Source", None]:
+    """Yield the sources in order, opened and preloaded. The caller must finish each before the next."""
+    window, released, held_bytes = ReadWindow(), asyncio.Event(), 0
+
+    async def admit(opened: AsyncIterable[_Source]) -> AsyncGenerator[_Source, None]:
+        nonlocal held_bytes
+        async for source in opened:
+            while held_bytes + source.preload_bytes > AHEAD_BYTES_MAX:
+                released.clear()
+                await released.wait()
+            held_bytes += source.preload_bytes
+            await window.wait_for_capacity()
+            yield source
+
+    def preload(source: _Source) -> Awaitable[_Source]:
+        return window.track(asyncio.create_task(source.preload()), source.preload_bytes)
+
+    async with (
+        ConcurrentMap(_Source.open, sources, _LEDGERS_AT_ONCE) as opened,
+        aclosing(admit(opened)) as admitted,
+        ConcurrentMap(preload, admitted, _LEDGERS_AT_ONCE) as preloaded,
+    ):
+        async for source in preloaded:
+            size_bytes = source.preload_bytes
+            yield source
+            held_bytes -= size_bytes
+            released.set()
+
+
 async def _export_ledger(
-    client: "BookKeeper", writer: ArchiveWriter, ledger_id: LedgerId, progress: ProgressCallback | None
+    source: "_Source", writer: ArchiveWriter, progress: ProgressCallback | None
 ) -> ExportedLedger:
-    existing = writer.existing.get(ledger_id)
+    ledger_id, existing = source.ledger_id, source.existing
     entries = size = 0
     try:
-        async with aclosing(_read_batches(client, ledger_id, existing, progress)) as batches:
+        async with aclosing(source.batches(progress)) as batches:
             async for found, payloads in batches:
                 if payloads:
                     # A pipe may block, and the event loop must keep handling the bookies' responses.
@@ -107,21 +149,47 @@ def _resumed_first(
     return sorted(ledger_ids, key=lambda ledger_id: ledger_id not in existing)
 
 
-async def _read_batches(
-    client: "BookKeeper",
-    ledger_id: LedgerId,
-    existing: ArchivedLedger | None,
-    progress: ProgressCallback | None,
-) -> AsyncGenerator[tuple[ArchivedLedger, list[bytes]]]:
-    """Yield the ledger with no payloads, and then with each batch that follows the `existing` entries."""
-    metadata = (await client.metadata.ledgers.read(ledger_id)).value
-    reject_unfinished_import(ledger_id, metadata)
-    async with await client.open_ledger_no_recovery(ledger_id, metadata.password or b"") as reader:
-        if existing is not None:
-            metadata = existing.metadata
+class _Source:
+    """Reads the entries of one ledger that follow the `existing` ones. Only `batches` reports anything.
+
+    `preload_bytes` is the memory that `preload` needs, or 0 if it reads nothing.
+    """
+
+    def __init__(self, client: "BookKeeper", ledger_id: LedgerId, existing: ArchivedLedger | None) -> None:
+        self.ledger_id = ledger_id
+        self.existing = existing
+        self.preload_bytes = 0
+        self._client = client
+        self._notes: list[str] = []
+        self._error: BkctlError | None = None
+        self._preloaded: list[list[bytes]] | None = None
+
+    async def open(self) -> "_Source":
+        """Determine what the archive gets of the ledger."""
+        self._notes.clear()
+        try:
+            # A closed reader still reads, but holds no watch.
+            async with await open_reader(self._client, self.ledger_id, None) as self._reader:
+                metadata = await self._archived_metadata(self._reader)
+        except BkctlError as error:
+            self._error = error
+            return self
+        self._start = self.existing or ArchivedLedger(self.ledger_id, metadata, FIRST_ENTRY_ID)
+        size_bytes = metadata.length + (metadata.last_entry_id + 1) * OVERHEAD_BYTES
+        if self._start.complete:
+            self._preloaded = []
+        elif size_bytes <= _SMALL_BYTES:
+            self.preload_bytes = size_bytes
+        return self
+
+    async def _archived_metadata(self, reader: LedgerReader) -> LedgerMetadata:
+        ledger_id = self.ledger_id
+        self._stored = metadata = reader.metadata
+        if self.existing is not None:
+            metadata = self.existing.metadata
         elif not metadata.closed:
             end = reader.last_add_confirmed
-            notify(progress, f"ledger {ledger_id} is {metadata.state.name}: copied up to entry {end}")
+            self._notes.append(f"ledger {ledger_id} is {metadata.state.name}: copied up to entry {end}")
             length = (await reader.read(end, end))[0].length if end >= FIRST_ENTRY_ID else 0
             custom = {key: value for key, value in metadata.custom_metadata.items() if key != UNCLAIMED}
             metadata = replace(
@@ -136,18 +204,50 @@ async def _read_batches(
         for entry_id in record.entries:
             await reader.read(entry_id, entry_id)
         if why := record.explain_end(metadata.last_entry_id):
-            notify(progress, f"ledger {ledger_id}: {why}")
-        found = existing or ArchivedLedger(ledger_id, metadata, FIRST_ENTRY_ID)
+            self._notes.append(f"ledger {ledger_id}: {why}")
+        return metadata
+
+    async def preload(self) -> "_Source":
+        """Read a small ledger into memory. If that fails, `batches` reads it as far as possible."""
+        if self.preload_bytes:
+            with suppress(BkctlError):
+                self._preloaded = [batch async for batch in self._payloads()]
+        return self
+
+    async def _payloads(self) -> AsyncGenerator[list[bytes], None]:
+        if self._preloaded is not None:
+            while self._preloaded:
+                yield self._preloaded.pop(0)
+            return
+        first, last = self._start.next_entry_id, self._start.metadata.last_entry_id
+        async with aclosing(self._reader.payloads(first, last)) as batches:
+            async for batch in batches:
+                yield batch
+
+    async def batches(
+        self, progress: ProgressCallback | None
+    ) -> AsyncGenerator[tuple[ArchivedLedger, list[bytes]]]:
+        """Yield the ledger with no payloads, and then with those of each member of the archive."""
+        ledger_id = self.ledger_id
+        # The ledger may have been deleted since `open`, and can be left out only before it is begun.
+        is_unread = self._error is None and self._preloaded is None
+        if is_unread and (await self._client.metadata.ledgers.read(ledger_id)).value != self._stored:
+            await self.open()
+        for note in self._notes:
+            notify(progress, note)
+        if self._error is not None:
+            raise self._error
+        found = self._start
         yield found, []
-        last = metadata.last_entry_id
+        last = found.metadata.last_entry_id
         with report_step(progress, f"ledger {ledger_id}", last + 1) as update:
-            async with aclosing(_regrouped(reader.payloads(found.next_entry_id, last))) as members:
+            async with aclosing(_regrouped(self._payloads())) as members:
                 async for payloads in members:
                     yield found, payloads
                     found = found._replace(next_entry_id=EntryId(found.next_entry_id + len(payloads)))
                     update(found.next_entry_id, count_of(found.next_entry_id, "entry"))
-    if not found.complete:
-        raise CorruptDataError(f"ledger {ledger_id} ends before entry {last}")
+        if not found.complete:
+            raise CorruptDataError(f"ledger {ledger_id} ends before entry {last}")
 
 
 async def _regrouped(batches: AsyncGenerator[list[bytes], None]) -> AsyncGenerator[list[bytes], None]:

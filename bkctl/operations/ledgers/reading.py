@@ -10,10 +10,6 @@ async def open_reader(
     client: BookKeeper, ledger_id: LedgerId, password: bytes | None, *, follows: bool = False
 ) -> LedgerReader:
     """Open a ledger without fencing it. If `password` is None, use the one in its metadata."""
-    if password is None:
-        ledgers = client.metadata.ledgers
-        retry = ledgers.retry_policy(client.settings.store_patience_ms if follows else 0)
-        password = (await retry.call(lambda: ledgers.read(ledger_id))).value.password or b""
     reader = await client.open_ledger_no_recovery(ledger_id, password, follows=follows)
     try:
         reject_unfinished_import(ledger_id, reader.metadata)
