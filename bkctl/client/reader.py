@@ -498,7 +498,8 @@ class LedgerReader:
                     if not (is_first and coverage.lacks_polled_bookie):
                         break
                     if limit.when() is None:
-                        limit.reschedule(asyncio.get_running_loop().time() + _POLLED_BOOKIE_WAIT_S)
+                        channel = self._pool.channel(self.metadata.last_segment.ensemble[index])
+                        limit.reschedule(asyncio.get_running_loop().time() + lac_wait_s(channel.round_trip_s))
         return coverage
 
     async def _await_lower_bound(self) -> None:
@@ -728,6 +729,11 @@ class LedgerReader:
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         await self.close()
+
+
+def lac_wait_s(round_trip_s: float) -> float:
+    """Return how long a new reader waits for a further bookie's LAC, which may need a new connection."""
+    return _POLLED_BOOKIE_WAIT_S + 2 * round_trip_s
 
 
 def _checked_range(first: int, last: int) -> tuple[EntryId, EntryId]:

@@ -8,6 +8,7 @@ from typing import Any
 
 from bkctl.client.ensemble.actions import ActionRunner
 from bkctl.client.ensemble.bookie_watcher import BookieWatcher
+from bkctl.client.read.window import ReadWindow
 from bkctl.client.settings import ClientSettings
 from bkctl.client.transport.channel import BookieChannel
 from bkctl.client.transport.pool import BookiePool
@@ -35,10 +36,12 @@ from bkctl.quorum.actions import (
 )
 from bkctl.quorum.missing_replicas import MissingReplicas
 from bkctl.quorum.recovery import LedgerRecovery
-from bkctl.types import INVALID_ENTRY_ID, BookieId, EntryId, LedgerId, LedgerMetadata, Versioned
+from bkctl.runtime import running_time
+from bkctl.types import INVALID_ENTRY_ID, BookieId, BookieIndex, EntryId, LedgerId, LedgerMetadata, Versioned
 
 ATTEMPTS_MAX = 10  # a recovery restarts if the ledger's segments change while it runs
 _LAGGING_CHECK_S = 0.01
+_SOURCE_WAIT_S = 0.2  # in addition to two round trips; short, because a successor waits for the recovery
 
 log = logging.getLogger(__name__)
 
@@ -164,7 +167,11 @@ class RecoveryRun:
             crashed=self._fail,
         )
         self._timeouts = AddTimeouts(self._settings.add_timeout_ms, machine.behind, self._channels)
+        self._window = ReadWindow()
+        machine.window_bytes = self._window.size
+        self._reads_sent_s: dict[tuple[BookieIndex, EntryId], float] = {}
         self._actions.start(self._check_timeouts())
+        self._actions.start(self._check_sources())
         try:
             self._perform(machine.start)
             return await self._outcome, machine
@@ -197,6 +204,25 @@ class RecoveryRun:
                 )
                 self.channel_lost(bookie_id, error)
             await asyncio.sleep(self._timeouts.interval_s)
+
+    async def _check_sources(self) -> None:
+        while True:
+            await running_time.tick(_SOURCE_WAIT_S / 2)
+            self._perform(self._bypass_slow_sources)
+
+    def _bypass_slow_sources(self) -> list[Action]:
+        """Read from the other replicas if an entry's only source is late, unless the link is the cause."""
+        machine, now_s = self._machine, asyncio.get_running_loop().time()
+        oldest_s: dict[BookieIndex, float] = {}
+        for entry_id, index in machine.sole_sources().items():
+            oldest_s.setdefault(index, self._reads_sent_s.get((index, entry_id), now_s))
+        actions: list[Action] = []
+        for index, sent_s in oldest_s.items():
+            channel = self._pool.channel(machine.metadata.last_segment.ensemble[index], recovery=True)
+            wait_s = _SOURCE_WAIT_S + 2 * channel.round_trip_s
+            if now_s - sent_s >= wait_s and not channel.is_read_delayed(sent_s, wait_s, now_s):
+                actions += machine.bypass(index)
+        return actions
 
     # -- actions ---------------------------------------------------------------------------------
 
@@ -255,13 +281,13 @@ class RecoveryRun:
     def _send(self, action: SendAdds) -> None:
         bookie_id = action.bookie_id
         try:
-            if bookie_id not in self._channels:
+            if joins := bookie_id not in self._channels:
                 channel = self._pool.channel(bookie_id, recovery=True)
                 channel.attach(self._ledger_id, self)
                 self._channels[bookie_id] = channel
-                # The timeout of a bookie that joins starts now.
-                self._timeouts.resent_to([bookie_id], asyncio.get_running_loop().time())
             self._channels[bookie_id].send_adds(self._ledger_id, action.frames)
+            if joins:  # its timeout starts now
+                self._timeouts.resent_to([bookie_id], asyncio.get_running_loop().time())
         except BookKeeperError as error:
             asyncio.get_running_loop().call_soon(self._perform, _abort, error)
 
@@ -290,6 +316,9 @@ class RecoveryRun:
         response: bytes | BookKeeperError
         while self._is_lagging():
             await asyncio.sleep(_LAGGING_CHECK_S)
+        clock = asyncio.get_running_loop().time
+        self._reads_sent_s[action.bookie_index, entry_id] = sent_s = clock()
+        ticket = self._window.start(0, sent_s)  # the state machine estimates what is in flight
         try:
             channel = self._pool.channel(action.bookie_id, recovery=True)
             response = await channel.read_entry(
@@ -297,6 +326,10 @@ class RecoveryRun:
             )
         except BookKeeperError as error:
             response = error
+        else:
+            self._window.finish(ticket, clock(), len(response))
+            self._machine.window_bytes = self._window.size
+        self._reads_sent_s.pop((action.bookie_index, entry_id), None)
         self._perform(self._machine.entry_read, action.bookie_index, entry_id, response)
 
 

@@ -214,13 +214,18 @@ class SegmentRead:
         groups.setdefault(order[tried], []).append(entry_id)
         return True
 
-    def speculate(self) -> Groups:
-        """Return speculative reads of the next replica for the entries that have no response yet."""
+    def speculate(self, *delayed: int) -> Groups:
+        """Return speculative reads of the next replica for the entries that have no response yet.
+
+        The responses of the `delayed` positions only wait for the network, so their entries are left alone.
+        """
         groups: Groups = {}
         if not self.done:
             for entry_id in self.entry_ids:
                 if entry_id not in self._bodies and entry_id not in self._failures:
-                    self._try_next_replica(entry_id, groups)
+                    order = self._orders[entry_id % len(self._orders)]
+                    if order[self._tried.get(entry_id, self._tried_first) - 1] not in delayed:
+                        self._try_next_replica(entry_id, groups)
         return groups
 
 

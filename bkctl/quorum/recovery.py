@@ -21,7 +21,7 @@ This module performs no I/O and reads no clock.
 
 Source: upstream LedgerRecoveryOp, with three differences:
 
-- Entries are read ahead of the adds. Except in a large tail, they are read from their whole write set at once.
+- Entries are read ahead of the adds, and from their whole write set at once unless the tail is large.
 - If a failed bookie has no replacement, the recovery continues while every write set keeps an ack quorum.
 - The length of the ledger is read from its last entry if that entry was not rewritten.
 """

@@ -61,6 +61,10 @@ class ObjectChannel:
         return False
 
     is_response_delayed = are_adds_delayed
+    round_trip_s = 0.0
+
+    def is_read_delayed(self, _sent_s: float, _timeout_s: float, _now_s: float) -> bool:
+        return False
 
     def send_adds(self, ledger_id: int, block: bytes | bytearray | list[Any]) -> None:
         frames = b"".join(block) if isinstance(block, list) else bytes(block)

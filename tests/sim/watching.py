@@ -121,8 +121,8 @@ class _WatchedRead(SegmentRead):
             _cover("read no replica left, failed" if self.error is not None else "read reply, verified")
         return groups
 
-    def speculate(self) -> Groups:
-        groups = super().speculate()
+    def speculate(self, *delayed: int) -> Groups:
+        groups = super().speculate(*delayed)
         _cover("read SpecTimer, " + ("next asked" if groups else "no replica left"))
         return groups
 

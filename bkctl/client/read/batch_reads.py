@@ -1,15 +1,17 @@
 """Reads many entries from one bookie: with batch reads where it can, and else with pipelined single reads."""
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
+from bkctl.client.read.window import DISTANT_S
 from bkctl.client.transport.channel import BookieChannel
 from bkctl.errors import BookKeeperError, RequestTimeoutError, TooManyRequestsError
 from bkctl.formats.entry_batch import CONSECUTIVE, IdPattern
 
 SINGLE_READS_MIN = 64
 SINGLE_READS_MAX = 1000  # a bookie with many more may reject them
-_PROMPT_S = 0.1  # far below the timeouts of reads
+_DISTANT_READS_MAX = 4000  # most of these are on the network; Apache BookKeeper queues 10,000 per thread
+_PROMPT_S = 0.1  # in addition to two round trips; far below the timeouts of reads
 BACKOFF_S = 60.0  # after a rejection, because its cause may be permanent, such as a short queue
 
 Responses = Sequence[bytes | BookKeeperError]
@@ -28,9 +30,16 @@ class BatchReader:
         self._backoff_until_s = 0.0
 
     async def read(
-        self, channel: BookieChannel, ledger_id: int, entry_ids: Sequence[int], bytes_max: int
+        self,
+        channel: BookieChannel,
+        ledger_id: int,
+        entry_ids: Sequence[int],
+        bytes_max: int,
+        on_send: Callable[[], None] = lambda: None,
     ) -> tuple[Responses, BookKeeperError | None]:
         """Read ascending entries. `bytes_max` limits each batch read, but not the result.
+
+        If the entries need several requests in turn, `on_send` is called before each further one.
 
         Returns:
             An entry or an error for each id, and the failure if the bookie did not respond. That failure is
@@ -42,7 +51,9 @@ class BatchReader:
                 if len(batch) == len(entry_ids):
                     return batch, None
                 found += batch
+                on_send()
             while len(found) < len(entry_ids):
+                on_send()
                 end = len(found) + max(SINGLE_READS_MIN, self._limit - self._in_flight)
                 found += await self._read_singly(channel, ledger_id, entry_ids[len(found) : end])
         except BookKeeperError as failure:
@@ -65,10 +76,11 @@ class BatchReader:
             self._limit = SINGLE_READS_MIN
             self._backoff_until_s = clock() + BACKOFF_S
             return ()
-        if clock() - sent_s > _PROMPT_S:
+        if clock() - sent_s > _PROMPT_S + 2 * channel.round_trip_s:
             self._limit = max(SINGLE_READS_MIN, self._limit - len(entry_ids) // 2)
         elif clock() >= self._backoff_until_s:
-            self._limit = min(SINGLE_READS_MAX, self._limit + len(entry_ids))
+            limit_max = SINGLE_READS_MAX if channel.round_trip_s < DISTANT_S else _DISTANT_READS_MAX
+            self._limit = min(limit_max, self._limit + len(entry_ids))
         return responses
 
 

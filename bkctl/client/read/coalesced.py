@@ -8,6 +8,7 @@ import asyncio
 from bisect import bisect_left
 from collections import Counter
 from collections.abc import Callable, Coroutine, Iterator, Sequence
+from math import inf
 from typing import Any
 
 from bkctl.client.read.ranges import RangeReader
@@ -214,14 +215,20 @@ class CoalescedReader:
     def _check_slow(self) -> None:
         """Start speculative reads for the groups that have exceeded the speculative read timeout."""
         now, self._timer = self._loop.time(), None
+        segments, next_s = self._segments, inf
         for group in [*self.unanswered]:
             if group.slow_at > now:
-                self._timer = self._loop.call_later(group.slow_at - now, self._check_slow)
+                next_s = min(next_s, group.slow_at - now)
                 break
+            if segments.is_delayed(group.ensemble[group.index], group.slow_at - segments.slow_s):
+                next_s = segments.recheck_s
+                continue
             del self.unanswered[group]
             group.found = dict.fromkeys(group.waiters)
             group.late = self._loop.create_future()
             self._fall_back(group, group.waiters, group.late)
+        if next_s < inf:
+            self._timer = self._loop.call_later(next_s, self._check_slow)
 
     def take_late(self, group: _Group, late: asyncio.Future[Any], response: Any) -> None:
         """Process a response to a slow group. Its entries count as in flight until they arrive."""

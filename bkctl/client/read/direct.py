@@ -190,6 +190,10 @@ class DirectReader:
         if read.slow_at > now:
             self._timer = self._loop.call_later(read.slow_at - now, self._check_slow)
             return
+        bookie_id = read.before.segment_at(read.entry_id).ensemble[read.index]
+        if self._segments.is_delayed(bookie_id, read.slow_at - self._slow_s):
+            self._timer = self._loop.call_later(self._segments.recheck_s, self._check_slow)
+            return
         read.response = read.late = self._loop.create_future()
         self.fall_back(read)
 

@@ -16,6 +16,7 @@ from bkctl.quorum.schedule import RoundRobinSchedule
 from bkctl.types import INVALID_ENTRY_ID, BookieId, BookieIndex, EntryId, LedgerId
 from bkctl.wire.events import LongPollResponse
 
+# The first two are in addition to the round-trip time.
 _OTHERS_AFTER_S = 0.02
 _GRACE_S = 0.1  # after the timeout, for the bookies that have not responded yet
 _INCONCLUSIVE_S_MIN = 1.0  # bookies may fail and deny at once, and a caller polls in a loop
@@ -60,10 +61,11 @@ class LongPoll:
         # None once the other bookies are polled.
         self._first: BookieIndex | None = schedule.long_poll_index(entry_id)
         self._started_s = loop.time()
+        self._round_trip_s = 0.0
         self._send(self._first)
         # With a write quorum of one, the first bookie may never learn the new LAC, so poll all at once.
         self._timer = loop.call_later(
-            _OTHERS_AFTER_S * (schedule.write_quorum_size > 1), self._send_to_others
+            (_OTHERS_AFTER_S + self._round_trip_s) * (schedule.write_quorum_size > 1), self._send_to_others
         )
 
     @property
@@ -81,6 +83,7 @@ class LongPoll:
         request: asyncio.Future[LongPollResponse]
         try:
             channel = self._pool.channel(self._ensemble[index])
+            self._round_trip_s = channel.round_trip_s
             request = asyncio.ensure_future(
                 channel.long_poll(self._ledger_id, self._entry_id - 1, self._timeout_ms)
             )
@@ -96,7 +99,7 @@ class LongPoll:
             for index in range(len(self._ensemble)):
                 if index != first:
                     self._send(BookieIndex(index))
-            self._end_after(self._timeout_ms / 1000 + _GRACE_S)
+            self._end_after(self._timeout_ms / 1000 + _GRACE_S + self._round_trip_s)
 
     def _end_after(self, delay_s: float) -> None:
         self._timer.cancel()

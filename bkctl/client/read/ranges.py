@@ -8,6 +8,7 @@ import asyncio
 import logging
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import Any
 
@@ -15,13 +16,16 @@ from bkctl.client.ensemble.bookie_watcher import BookieWatcher
 from bkctl.client.read.batch_reads import BatchReader
 from bkctl.client.settings import ClientSettings
 from bkctl.client.transport.pool import BookiePool
-from bkctl.errors import BookKeeperError
+from bkctl.errors import BookKeeperError, ClientClosedError
 from bkctl.formats.entry import Digester
 from bkctl.quorum.reads import Groups, SegmentRead, replica_orders
 from bkctl.quorum.schedule import RoundRobinSchedule
+from bkctl.runtime import running_time
 from bkctl.runtime.backoff import Backoff
 from bkctl.runtime.tasks import cancel
 from bkctl.types import BookieId, BookieIndex, EntryId, LedgerId
+
+_AVOIDED_TIMEOUTS = 10  # for this many speculative read timeouts, a slow bookie is the last choice
 
 log = logging.getLogger(__name__)
 
@@ -48,13 +52,32 @@ class RangeReader:
         self.chooser = chooser
         self.settings = settings
         self.slow_s = settings.speculative_read_timeout_ms / 1000  # delay of a speculative read
+        self.recheck_s = running_time.step_of(self.slow_s)  # for a read that the link delays
         self._count = 0
+        self._slow_until_s: dict[BookieId, float] = {}
         self._batch_readers = defaultdict[BookieId, BatchReader](BatchReader)
 
     def quarantined(self, ensemble: tuple[BookieId, ...]) -> list[BookieIndex]:
         """Return the ensemble positions of the quarantined bookies."""
         quarantined = self.chooser.quarantined()
         return [BookieIndex(index) for index, b in enumerate(ensemble) if b in quarantined]
+
+    def _avoided(self, ensemble: tuple[BookieId, ...]) -> list[BookieIndex]:
+        """Return the positions of the bookies that are quarantined, or were slow recently."""
+        avoided = self.quarantined(ensemble)
+        if slow := self._slow_until_s:
+            now_s = asyncio.get_running_loop().time()
+            avoided += (BookieIndex(i) for i, b in enumerate(ensemble) if now_s < slow.get(b, now_s))
+        return avoided
+
+    def is_delayed(self, bookie_id: BookieId, sent_s: float) -> bool:
+        """Return whether a late read only waits for the client's link. If not, its bookie counts as slow."""
+        now_s = asyncio.get_running_loop().time()
+        with suppress(ClientClosedError):
+            if self.pool.channel(bookie_id).is_read_delayed(sent_s, self.slow_s, now_s):
+                return True
+        self._slow_until_s[bookie_id] = now_s + _AVOIDED_TIMEOUTS * self.slow_s
+        return False
 
     async def read(self, ensemble: tuple[BookieId, ...], entry_ids: Sequence[EntryId]) -> SegmentRead:
         """Read the entries, and return the completed SegmentRead, which holds them or an error."""
@@ -65,7 +88,7 @@ class RangeReader:
             self.ledger_id,
             entry_ids,
             start_index=self._count - 1,
-            avoid=self.quarantined(ensemble),
+            avoid=self._avoided(ensemble),
             near=self.chooser.local_indexes(ensemble),
             parallel=self.settings.parallel_reads,
         )
@@ -77,13 +100,14 @@ class RangeReader:
         This needs no knowledge of their sizes, because the bookie applies the limit. The ledger must not be
         striped.
         """
-        avoid, near = self.quarantined(ensemble), self.chooser.local_indexes(ensemble)
+        avoid, near = self._avoided(ensemble), self.chooser.local_indexes(ensemble)
         ((index, *_),) = replica_orders(self.schedule, self._count, avoid, near)
         channel = self.pool.channel(ensemble[index])
         if channel.supports_batch_reads:
             self._count += 1
+            is_delayed = partial(self.is_delayed, ensemble[index], asyncio.get_running_loop().time())
             try:
-                async with asyncio.timeout(self.slow_s):
+                async with running_time.timeout(self.slow_s, extend=is_delayed):
                     bodies = await channel.batch_read(
                         self.ledger_id, entry_ids[0], len(entry_ids), self.settings.read_batch_bytes
                     )
@@ -142,20 +166,25 @@ class RangeReader:
     ) -> SegmentRead:
         """Send `groups` and all follow-up reads. `late` awaits the response of a slow first bookie."""
         if not read.done:
-            await _Requests(read, partial(self._request, read, ensemble), self.slow_s).run(groups, late)
+            await _Requests(self, read, ensemble).run(groups, late)
         for index, entry_id in read.digest_mismatches:
             log.warning(
                 "ledger %d entry %d: bad digest on bookie %s", self.ledger_id, entry_id, ensemble[index]
             )
         return read
 
-    async def _request(
-        self, read: SegmentRead, ensemble: tuple[BookieId, ...], index: BookieIndex, entry_ids: list[EntryId]
+    async def request(
+        self,
+        read: SegmentRead,
+        ensemble: tuple[BookieId, ...],
+        index: BookieIndex,
+        entry_ids: list[EntryId],
+        on_send: Callable[[], None],
     ) -> Groups:
-        """Read entries from one bookie, and return the reads to send next."""
+        """Read entries from one bookie as `BatchReader.read` does, and return the reads to send next."""
         bookie_id = ensemble[index]
         responses, failure = await self._batch_readers[bookie_id].read(
-            self.pool.channel(bookie_id), self.ledger_id, entry_ids, self.settings.frame_bytes_max
+            self.pool.channel(bookie_id), self.ledger_id, entry_ids, self.settings.frame_bytes_max, on_send
         )
         if failure is not None:
             self.chooser.report_failure(bookie_id)
@@ -165,15 +194,13 @@ class RangeReader:
 class _Requests:
     """The requests of one read. A task wakes the reader itself, an iteration sooner than `asyncio.wait`."""
 
-    def __init__(
-        self,
-        read: SegmentRead,
-        request: Callable[[BookieIndex, list[EntryId]], Awaitable[Groups]],
-        slow_s: float,
-    ) -> None:
+    def __init__(self, reader: RangeReader, read: SegmentRead, ensemble: tuple[BookieId, ...]) -> None:
+        self._reader = reader
         self._read = read
-        self._request = request
-        self._backoff = Backoff(slow_s)
+        self._ensemble = ensemble
+        self._backoff = Backoff(reader.slow_s)
+        self._is_delayed = False  # whether the last check has put off a speculative read
+        self._sent_s: dict[BookieIndex, float] = {}  # of the latest request to each awaited bookie
         self._loop = asyncio.get_running_loop()
         self._tasks: list[asyncio.Task[Groups]] = []
         self._woken: asyncio.Future[None] = self._loop.create_future()
@@ -186,7 +213,8 @@ class _Requests:
             self._speculate()
         try:
             while not self._read.done:
-                timer = self._loop.call_later(self._backoff.delay_s, self._wake)
+                delay_s = self._reader.recheck_s if self._is_delayed else self._backoff.delay_s
+                timer = self._loop.call_later(delay_s, self._wake)
                 try:
                     await self._woken
                 finally:
@@ -208,12 +236,26 @@ class _Requests:
             self._send(task.result())
 
     def _speculate(self) -> None:
-        self._send(self._read.speculate())
-        self._backoff.double()
+        is_delayed = self._reader.is_delayed
+        delayed = [i for i, sent_s in self._sent_s.items() if is_delayed(self._ensemble[i], sent_s)]
+        self._is_delayed = bool(delayed)
+        self._send(self._read.speculate(*delayed))
+        if not self._is_delayed:
+            self._backoff.double()
 
     def _send(self, groups: Groups) -> None:
         for index, entry_ids in groups.items():
+            self._is_delayed = False  # the new request gets a whole timeout
             self._start(partial(self._request, index, entry_ids))
+
+    async def _request(self, index: BookieIndex, entry_ids: list[EntryId]) -> Groups:
+        def on_send() -> None:
+            self._sent_s[index] = self._loop.time()
+
+        on_send()
+        groups = await self._reader.request(self._read, self._ensemble, index, entry_ids, on_send)
+        self._sent_s.pop(index, None)
+        return groups
 
     def _start(self, request: _Request) -> None:
         self._tasks.append(self._loop.create_task(self._wake_after(request)))

@@ -7,7 +7,7 @@ reached only one bookie, so an entry counts as confirmed only if every possible 
 import asyncio
 from contextlib import suppress
 
-from bkctl.client.reader import LedgerReader
+from bkctl.client.reader import LedgerReader, lac_wait_s
 from bkctl.client.transport.pool import BookiePool
 from bkctl.errors import BookKeeperError, ReadError
 from bkctl.formats.entry import Digester, read_header
@@ -17,7 +17,6 @@ from bkctl.runtime.backoff import Backoff
 from bkctl.runtime.tasks import ConcurrentMap
 from bkctl.types import INVALID_ENTRY_ID, BookieIndex, EntryId
 
-_STRAGGLER_S = 0.2  # a bookie that lags this far behind enough others is not heard by readers either
 _RECHECK_S, _RECHECK_S_MAX = 0.02, 0.25
 
 
@@ -28,6 +27,10 @@ class UnconfirmedEntries:
         self._pool = pool
         self._reader = reader
         self._digester = Digester.of(reader.metadata, password)
+
+    @property
+    def _round_trip_s(self) -> float:
+        return self._pool.channel(self._reader.metadata.last_segment.ensemble[0]).round_trip_s
 
     async def find(self) -> range:
         """Return the ids of the unconfirmed entries, which include all that may have been acknowledged."""
@@ -58,7 +61,9 @@ class UnconfirmedEntries:
             ):
                 async for _ in asked:
                     if limit.when() is None and guaranteed_lac(schedule, lacs) is not None:
-                        limit.reschedule(asyncio.get_running_loop().time() + _STRAGGLER_S)
+                        # A bookie that lags this far behind enough others is not heard by readers either.
+                        wait_s = 2 * lac_wait_s(self._round_trip_s)
+                        limit.reschedule(asyncio.get_running_loop().time() + wait_s)
         if (lac := guaranteed_lac(schedule, lacs)) is None:
             raise ReadError(f"ledger {self._reader.ledger_id}: too few bookies reported its last entry")
         return range(max(lac + 1, segment.first_entry_id), max(stored) + 1)
@@ -70,6 +75,6 @@ class UnconfirmedEntries:
             if wait_s <= 0:
                 return True
             delay_s = min(wait_s, backoff.take())
-            wait_s -= delay_s
+            wait_s -= delay_s + self._round_trip_s  # the writer has the time of the next query too
             await asyncio.sleep(delay_s)
         return False

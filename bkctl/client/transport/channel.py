@@ -151,6 +151,17 @@ class BookieChannel:
         """Return the same for another request. The channel's own timeouts already apply this."""
         return any(each.is_response_delayed(sent_s, timeout_s) for each in self._connections())
 
+    def is_read_delayed(self, sent_s: float, timeout_s: float, now_s: float) -> bool:
+        """Return whether a speculative read would only add to the queue in which a late read waits."""
+        if now_s - sent_s > timeout_s / 2 and not self.is_response_delayed(sent_s, timeout_s):
+            return False
+        return self._link.is_saturated or self._link.downlink.is_bottleneck(self.bookie_id, sent_s, now_s)
+
+    @property
+    def round_trip_s(self) -> float:
+        """The round-trip time to the nearest bookie of the pool, or 0 if none has responded."""
+        return self._link.downlink.round_trip_s
+
     def send_adds(self, ledger_id: int, block: bytes | bytearray | list[Any]) -> None:
         """Send v2 add frames, given as one block or as a list of parts. The sink receives the responses.
 

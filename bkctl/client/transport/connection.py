@@ -97,7 +97,7 @@ class BookieConnection(asyncio.Protocol, Generic[M]):
         self._link.connections.append(self._progress)
         self._pacer = AddPacer(self._link, self._progress, self._send_piece)
         self._received_bytes = 0  # since they last counted as progress
-        self._started_s = self._loop.time()
+        self._started_s = self._connected_s = self._loop.time()
         self._usable_s = -inf  # the end of a handshake that had to share a saturated link
         # By request id: the callback, the deadline, the timeout in milliseconds, and when it was sent.
         self._waiting: dict[int, tuple[Callable[[Any], None], float, int, float]] = {}
@@ -241,7 +241,7 @@ class BookieConnection(asyncio.Protocol, Generic[M]):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
-        self.connected = True
+        self.connected, self._connected_s = True, self._loop.time()
         if self._lost:
             self._transport.abort()
             return
@@ -259,7 +259,13 @@ class BookieConnection(asyncio.Protocol, Generic[M]):
         self._silence.left_ms = inf
         self._received_bytes += len(data)
         if self._received_bytes >= PROGRESS_BYTES:
-            self._received_bytes, self._progress.moved_s = 0, self._loop.time()
+            self._progress.moved_s = now_s = self._loop.time()
+            self._link.downlink.record_bytes(
+                self._peer, self._received_bytes, self._progress.reached_s, now_s
+            )
+            self._received_bytes = 0
+        if not self.has_responded:
+            self._link.downlink.record_round_trip(self._loop.time() - self._connected_s)
         take = self._take
         if take is not None:
             self._take = None

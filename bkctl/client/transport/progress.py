@@ -15,9 +15,9 @@ Times are those of the event loop. This module reads no clock, and it costs noth
 from collections import deque
 from math import inf
 
+from bkctl.client.transport.downlink import SLOW_FACTOR, Downlink
 from bkctl.runtime.rate_window import RateWindow, Ticket
 
-SLOW_FACTOR = 4  # a bookie is much slower than another if it takes this many times as long
 PROGRESS_BYTES = 16 * 1024  # receiving less within a timeout is not progress
 QUEUE_S = 0.25  # how long adds may queue on the link, where they delay the pings of the metadata session
 
@@ -74,6 +74,7 @@ class SharedLink:
 
     Attributes:
         window: The limit on the bytes of all adds in flight.
+        downlink: The measurements of the responses.
         connections: The open connections.
         senders: The number of connections that have adds in flight. Each gets an equal share of the window.
     """
@@ -84,6 +85,7 @@ class SharedLink:
         )
         self.connections: list[Progress] = []
         self.senders = 0
+        self.downlink = Downlink()
 
     @property
     def is_saturated(self) -> bool:

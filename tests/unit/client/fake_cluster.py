@@ -111,6 +111,10 @@ class FakeChannel:
         return False
 
     is_response_delayed = are_adds_delayed
+    round_trip_s = 0.0
+
+    def is_read_delayed(self, _sent_s: float, _timeout_s: float, _now_s: float) -> bool:
+        return False
 
     def send_adds(self, ledger_id: int, block: bytes) -> None:
         flags = [int.from_bytes(block[start + 6 : start + 8]) for start, _ in frames_in(block)]

@@ -100,6 +100,7 @@ class OldBookie:
     """A channel without batch reads, whose bookie has a limited queue."""
 
     supports_batch_reads = False
+    round_trip_s = 0.0
 
     def __init__(self, read_s, queue_max=1 << 20):
         self.read_s, self.queue_max = read_s, queue_max
