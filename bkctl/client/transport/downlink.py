@@ -50,8 +50,10 @@ class Downlink:
         recent = [each for each in self._intervals if each[0] + _INTERVAL_S > since_s]
         if not recent:
             return False
+        if (measured_s := now_s - recent[0][0]) < _INTERVAL_S:  # the link was idle until a moment ago
+            return True
         received = sum((counts for _, counts in recent), Counter[str]())
-        bytes_per_s = received.total() / max(_INTERVAL_S, now_s - recent[0][0])
+        bytes_per_s = received.total() / measured_s
         if SLOW_FACTOR * bytes_per_s < self._capacity_bytes_per_s:
             # The other replica restores the estimate, unless the link itself has become slower.
             self._capacity_bytes_per_s = bytes_per_s
