@@ -190,8 +190,8 @@ async def scan_children(
         try:
             names, stat = await tree.children(path)
         except NoNodeError:
-            return Listing(path, [], None)
             return Listing(path, [], None), 0
+        report_progress(max(len(names), 1))
         recent_count = max(len(names), recent_count // 2)
         return Listing(path, names, stat), len(names) * _NAME_BYTES
 
