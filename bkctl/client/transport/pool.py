@@ -2,6 +2,7 @@
 
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
+from math import inf
 
 from bkctl.client.transport.append_queue import AppendQueue
 from bkctl.client.transport.channel import AddSink, BookieChannel
@@ -41,6 +42,11 @@ class BookiePool:
         self.credentials = credentials if credentials is not NO_CREDENTIALS else process_credentials()
         self._channels: dict[tuple[BookieId, bool, bool], BookieChannel] = {}
         self._closed = False
+
+    @property
+    def moved_s(self) -> float:
+        """The event loop's time at which a transfer last made progress on any connection."""
+        return max((each.moved_s for each in self._link.connections), default=-inf)
 
     def channel(
         self, bookie_id: BookieId, *, recovery: bool = False, replication: bool = False

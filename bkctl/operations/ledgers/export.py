@@ -3,15 +3,14 @@
 The archive is written in order. Meanwhile, the following ledgers are opened, and the small ones are read.
 """
 
-import asyncio
 from bisect import bisect_left
-from collections.abc import AsyncGenerator, AsyncIterable, Awaitable, Iterable, Sequence
+from collections.abc import AsyncGenerator, Sequence
 from contextlib import aclosing, suppress
 from dataclasses import dataclass, replace
 from itertools import accumulate
 from typing import TYPE_CHECKING, BinaryIO
 
-from bkctl.client.read.window import ReadWindow
+from bkctl.client.read.preload import preload_ledgers, size_in_memory
 from bkctl.client.reader import FIRST_ENTRY_ID, LedgerReader
 from bkctl.errors import BadInputError, BkctlError, CorruptDataError
 from bkctl.formats.loss_record import LossRecord
@@ -20,8 +19,6 @@ from bkctl.operations.ledgers.archive import ArchivedLedger, ArchiveWriter
 from bkctl.operations.ledgers.create import UNCLAIMED
 from bkctl.operations.ledgers.reading import open_reader
 from bkctl.operations.progress import ProgressCallback, notify, report_step
-from bkctl.quorum.spans import OVERHEAD_BYTES
-from bkctl.runtime.tasks import ConcurrentMap
 from bkctl.runtime.text import count_of
 from bkctl.runtime.threads import in_thread
 from bkctl.types import EntryId, LedgerId, LedgerMetadata, MetadataState
@@ -30,7 +27,6 @@ if TYPE_CHECKING:
     from bkctl.client.bookkeeper import BookKeeper
 
 _BATCH_BYTES, _BATCH_ENTRIES = 4 << 20, 10_000
-_LEDGERS_AT_ONCE = 64
 _SMALL_BYTES = 4 << 20  # a larger ledger is read only in its turn
 AHEAD_BYTES_MAX = 32 << 20  # of the ledgers that are read before their turn
 
@@ -79,42 +75,13 @@ async def export_ledgers(
     try:
         order = _resumed_first(ledger_ids, writer.existing)
         sources = (_Source(client, ledger_id, writer.existing.get(ledger_id)) for ledger_id in order)
-        async with aclosing(_read_ahead(sources)) as prepared:
+        async with aclosing(preload_ledgers(sources, AHEAD_BYTES_MAX)) as prepared:
             ledgers = [await _export_ledger(source, writer, progress) async for source in prepared]
         writer.finish()
     except BaseException:
         writer.leave()
         raise
     return LedgerExportResult(tuple(ledgers))
-
-
-async def _read_ahead(sources: Iterable["_Source"]) -> AsyncGenerator["_Source", None]:
-    """Yield the sources in order, opened and preloaded. The caller must finish each before the next."""
-    window, released, held_bytes = ReadWindow(), asyncio.Event(), 0
-
-    async def admit(opened: AsyncIterable[_Source]) -> AsyncGenerator[_Source, None]:
-        nonlocal held_bytes
-        async for source in opened:
-            while held_bytes + source.preload_bytes > AHEAD_BYTES_MAX:
-                released.clear()
-                await released.wait()
-            held_bytes += source.preload_bytes
-            await window.wait_for_capacity()
-            yield source
-
-    def preload(source: _Source) -> Awaitable[_Source]:
-        return window.track(asyncio.create_task(source.preload()), source.preload_bytes)
-
-    async with (
-        ConcurrentMap(_Source.open, sources, _LEDGERS_AT_ONCE) as opened,
-        aclosing(admit(opened)) as admitted,
-        ConcurrentMap(preload, admitted, _LEDGERS_AT_ONCE) as preloaded,
-    ):
-        async for source in preloaded:
-            size_bytes = source.preload_bytes
-            yield source
-            held_bytes -= size_bytes
-            released.set()
 
 
 async def _export_ledger(
@@ -175,7 +142,7 @@ class _Source:
             self._error = error
             return self
         self._start = self.existing or ArchivedLedger(self.ledger_id, metadata, FIRST_ENTRY_ID)
-        size_bytes = metadata.length + (metadata.last_entry_id + 1) * OVERHEAD_BYTES
+        size_bytes = size_in_memory(metadata)
         if self._start.complete:
             self._preloaded = []
         elif size_bytes <= _SMALL_BYTES:

@@ -302,6 +302,7 @@ class FakeChannel:
 
 
 class FakePool:
+    moved_s = float("-inf")
     credentials = NO_CREDENTIALS
 
     def __init__(self, bookies: dict[BookieId, FakeBookie]) -> None:
