@@ -237,5 +237,7 @@ def _why_unknown(snapshot: Snapshot) -> str:
     if error := snapshot.membership.error or snapshot.replication.error or snapshot.counts.error:
         return error
     if failing := failing_bookies(snapshot):
+        if snapshot.reaches_no_bookie:
+            return "no bookie responds"
         return f"{failing[0]} does not respond, but is still registered"
     return "not all ledgers have been checked"

@@ -53,8 +53,8 @@ class Unreachable:
             subject = f"all {self.count:,} registered bookies are"
             alternative = "they hang or have just failed"
         return (
-            f"{subject} unreachable from here ({self.example}); unless {alternative}, check this machine's"
-            " network, or connect through a tunnel with --proxy-url"
+            f"{subject} unreachable from here; check the network or use --proxy-url, unless {alternative}"
+            f" ({self.example})"
         )
 
 

@@ -5,6 +5,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from functools import cache
 from pathlib import Path
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -63,3 +64,9 @@ def _without_git(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch
     """Omit the commit from results, because only system tests may start Git."""
     if not request.node.get_closest_marker("system"):
         monkeypatch.setattr("bkctl.bench.processes._commit", lambda: None)
+
+
+@pytest.fixture
+def reachable_bookies(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Assume that some bookie responds, for tests that only register bookies."""
+    monkeypatch.setattr("bkctl.client.reachability.probe_bookies", AsyncMock(return_value=None))

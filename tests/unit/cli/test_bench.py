@@ -10,7 +10,7 @@ from contextlib import closing
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
-from unittest.mock import AsyncMock, Mock
+from unittest.mock import Mock
 
 import pytest
 
@@ -32,11 +32,6 @@ from tests.unit.cli.conftest import Bkctl
 from tests.unit.cli.results import items
 
 MS = 1_000_000
-
-
-@pytest.fixture
-def reachable_bookies(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("bkctl.bench.scratch.require_bookies", AsyncMock())
 
 
 class Slow:

@@ -256,6 +256,7 @@ def test_unknown_bookies_are_not_found(ask: Ask, uri: str) -> None:
     assert ask("not a bookie").code == 2
 
 
+@pytest.mark.usefixtures("reachable_bookies")
 def test_bookies_that_do_not_answer_are_not_counted_on(bkctl: Bkctl, ask: Ask, uri: str) -> None:
     register(uri, B1, BookieId("127.0.0.1:1"))
     add_ledger(uri, (B1, BookieId("127.0.0.1:1")), 2, 1)

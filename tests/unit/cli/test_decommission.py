@@ -19,6 +19,7 @@ from tests.unit.cli.metadata_fixtures import ENSEMBLE, create_ledgers, in_store,
 GOING, OTHER = BookieId("b1:3181"), BookieId("b2:3181")
 
 
+@pytest.mark.usefixtures("reachable_bookies")
 def test_a_bookie_that_starts_again_meanwhile_is_checked_once_more(
     bkctl: Bkctl, uri: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -51,6 +52,7 @@ def test_a_bookie_that_starts_again_meanwhile_is_checked_once_more(
 
 
 @pytest.mark.parametrize("loses_spare", [True, False])
+@pytest.mark.usefixtures("reachable_bookies")
 def test_an_active_writer_is_awaited_only_while_it_has_a_replacement(bkctl, uri, monkeypatch, loses_spare):
     going, spare, rounds = ENSEMBLE[0], BookieId("spare"), []
     register(uri, spare)

@@ -243,20 +243,26 @@ def test_why_readonly_is_advised_only_for_read_only_bookies(
 
 
 @pytest.mark.parametrize(
-    ("failing", "error", "command"),
+    ("failing", "error", "code", "command"),
     [
-        (1, RequestTimeoutError("any text"), f"bkctl bookie show {ONE}"),
-        (3, RequestTimeoutError("any text"), "bkctl health --timeout 120"),
-        (3, BookieHandleNotAvailableError("unknown host certificates"), f"bkctl bookie show {ONE}"),
-        (3, UnauthorizedAccessError("any text"), "bkctl doctor tls"),
+        (1, RequestTimeoutError("any text"), "BOOKIE_UNREACHABLE", f"bkctl bookie show {ONE}"),
+        (3, RequestTimeoutError("any text"), "NO_BOOKIE_REACHABLE", "bkctl health --timeout 120"),
+        (3, BookieHandleNotAvailableError("unknown host"), "NO_BOOKIE_REACHABLE", "bkctl bookie ping --all"),
+        (
+            2,
+            BookieHandleNotAvailableError("unknown host certificates"),
+            "BOOKIE_UNREACHABLE",
+            f"bkctl bookie show {ONE}",
+        ),
+        (3, UnauthorizedAccessError("any text"), "BOOKIE_UNREACHABLE", "bkctl doctor tls"),
     ],
 )
 def test_the_advice_for_unreachable_bookies_fits_the_failure(
-    bkctl: Bkctl, cluster: FakeMonitoredCluster, failing: int, error: Exception, command: str
+    bkctl: Bkctl, cluster: FakeMonitoredCluster, failing: int, error: Exception, code: str, command: str
 ) -> None:
     for number in range(failing):
         cluster.source.fails["space", bookie_id(number)] = error
-    assert by_code(bkctl, 10)["BOOKIE_UNREACHABLE"]["next"] == command
+    assert by_code(bkctl, 10)[code]["next"] == command
 
 
 def test_timeout_can_raise_the_limit_of_a_probe(bkctl: Bkctl, cluster: FakeMonitoredCluster) -> None:

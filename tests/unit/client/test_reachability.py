@@ -32,8 +32,8 @@ def test_only_registered_bookies_without_any_response_are_unreachable() -> None:
 
 def test_the_message_names_a_reason_and_both_causes() -> None:
     text = str(find_unreachable(["a"], {"a": Failure("bookie a: unknown host a.invalid")}))
-    assert text.startswith("the only registered bookie is unreachable from here (a: unknown host a.invalid)")
-    assert "has just failed" in text
+    assert text.startswith("the only registered bookie is unreachable from here; ")
+    assert text.endswith("has just failed (a: unknown host a.invalid)")
 
 
 class Client:

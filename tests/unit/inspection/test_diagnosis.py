@@ -19,6 +19,7 @@ from bkctl.inspection.facts import (
     known_end,
 )
 from bkctl.quorum.gaps import Stripe, gaps_of
+from bkctl.quorum.reachability import Unreachable
 from bkctl.quorum.schedule import RoundRobinSchedule
 from bkctl.types import (
     BookieId,
@@ -54,6 +55,7 @@ class Case:
     spare: int = 0  # writable bookies beside them
     mark: UnderreplicationMarker | None = None
     repairs_enabled: bool = True
+    unreachable: Unreachable | None = None
     custom: Mapping[str, bytes] = field(default_factory=dict)
 
     def facts(self) -> LedgerFacts:
@@ -78,6 +80,7 @@ class Case:
             writable=frozenset(writable),
             mark=self.mark,
             repairs_enabled=self.repairs_enabled,
+            unreachable=self.unreachable,
         )
 
     def answer(self, name: str) -> BookieStatus:
@@ -121,6 +124,11 @@ TABLE = {
     "closed, a bookie is away": (Case(silent="b"), DiagnosisCode.BOOKIES_DOWN, "bookie show b"),
     "closed, two of three are away": (Case(silent="bc"), DiagnosisCode.BOOKIES_DOWN, "bookie show b"),
     "closed, a bookie is in limbo": (Case(limbo="b"), DiagnosisCode.BOOKIES_DOWN, "bookie show b"),
+    "no bookie of the cluster responds": (
+        Case(OPEN, silent="abc", unreachable=Unreachable(5, "a: refused")),
+        DiagnosisCode.NO_BOOKIE_REACHABLE,
+        "bookie ping --all",
+    ),
     "closed, all are away": (Case(silent="abc"), DiagnosisCode.ENTRIES_UNREACHABLE, "bookie show a"),
     "closed, a write set is away": (
         Case(sizes=(3, 2, 2), silent="ab"),

@@ -61,8 +61,8 @@ def test_a_problem_of_a_bookie_that_is_gone_is_not_over() -> None:
 
 
 def test_problems_that_other_events_cover_are_reported_once() -> None:
-    down = judged(snapshot(bookie(ONE, space=Reading(None, None, "refused", START_MS))))
-    assert kinds(events_between(judged(snapshot(told())), down)) == [("bookie_down", ONE)]
+    down = judged(snapshot(bookie(ONE, space=Reading(None, None, "refused", START_MS)), bookie("b2:3181")))
+    assert kinds(events_between(judged(snapshot(told(), bookie("b2:3181"))), down)) == [("bookie_down", ONE)]
 
 
 def marked(count: int, *missing: str) -> Snapshot:
