@@ -54,6 +54,7 @@ nav:
       - admin/top.md
       - admin/repl.md
       - admin/scripts.md
+      - admin/remote-access.md
   - Administration:
       - admin/deployment.md
       - admin/security.md

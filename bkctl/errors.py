@@ -41,6 +41,7 @@ class ConnectionFault(enum.StrEnum):
     HOSTNAME_MISMATCH = "hostname_mismatch"  # the peer's certificate does not name its host
     OWN_CERTIFICATE = "own_certificate"  # the peer requires or rejects the certificate of this side
     IDENTITY_MISMATCH = "identity_mismatch"  # the bookie's address leads to another peer
+    PROXY = "proxy"  # the client's own proxy has failed, so the state of the peer is unknown
     REJECTED = "rejected"  # the bookie has responded with an error, or is too old for the request
 
 

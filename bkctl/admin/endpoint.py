@@ -7,11 +7,12 @@ from typing import TYPE_CHECKING
 
 from bkctl.formats.service_info import HTTP, BookieServiceInfo
 from bkctl.runtime.addresses import WILDCARD_HOSTS
-from bkctl.security.credentials import process_access
+from bkctl.security.credentials import process_access, proxy_of
 from bkctl.types import Address
 
 if TYPE_CHECKING:  # most services use neither TLS nor authentication
     from bkctl.config.security import AccessSettings
+    from bkctl.runtime.resolver import Proxy
     from bkctl.security.tls import ReloadingContext
 
 
@@ -29,6 +30,10 @@ class AdminEndpoint:
     def names(self) -> tuple[str, ...]:
         """The names to accept in an HTTPS certificate, which may cover only the service's registered host."""
         return tuple(dict.fromkeys((self.host or self.address.host, self.address.host)))
+
+    @property
+    def proxy(self) -> "Proxy | None":
+        return proxy_of(self.access)
 
     @property
     def headers(self) -> dict[str, str]:

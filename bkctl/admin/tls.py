@@ -130,7 +130,9 @@ async def connect_tls(protocol: asyncio.Protocol, endpoint: "AdminEndpoint", pro
             ready.set_result(reason)
 
     async with running_time.timeout(_CONNECT_TIMEOUT_S):
-        transport, _ = await resolver.connect(asyncio.Protocol, endpoint.address.host, endpoint.address.port)
+        transport, _ = await resolver.connect(
+            asyncio.Protocol, endpoint.address.host, endpoint.address.port, endpoint.proxy
+        )
     try:
         enable_keepalive(transport.get_extra_info("socket"), SILENCE_S)
         keys = endpoint.keys

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 
 from bkctl import __version__
 from bkctl.errors import BookKeeperError
+from bkctl.security.credentials import proxy_of
 from bkctl.types import Address, BookieId
 
 if TYPE_CHECKING:
@@ -177,6 +178,8 @@ def _process_at(address: Address, listeners: dict[int, list[tuple[str, int]]]) -
 
     from bkctl.runtime import resolver
 
+    if proxy_of() is not None:  # the address is one of another network
+        return None
     try:
         wanted = set(resolver.resolve_blocking(address.host))
     except OSError:

@@ -10,9 +10,11 @@ from bkctl.client.factory import configure_process, fetch_instance_id
 from bkctl.config.contexts import Context
 from bkctl.errors import BkctlError
 from bkctl.runtime import running_time
+from bkctl.security.credentials import proxy_of
 from bkctl.security.secrets import without_prompts
 
 _PROBE_S = 2.0
+_PROXIED_PROBE_S = 5.0  # with TLS, the probe needs about twelve round trips
 
 
 def probe_instance_id(context: Context) -> str:
@@ -36,6 +38,6 @@ def verify_target() -> None:
 
 async def _fetch_quickly(uri: str) -> str:
     with suppress(BkctlError, OSError):
-        async with running_time.timeout(_PROBE_S):
+        async with running_time.timeout(_PROBE_S if proxy_of() is None else _PROXIED_PROBE_S):
             return await fetch_instance_id(uri) or ""
     return ""

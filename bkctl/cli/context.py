@@ -3,7 +3,7 @@
 import contextlib
 import functools
 import os
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterator
 from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -16,6 +16,7 @@ from bkctl.cli.option_warnings import is_change
 from bkctl.cli.options import GlobalOptions, command_line, global_options
 from bkctl.cli.traits import assert_declared, traits_of
 from bkctl.config.contexts import (
+    PROXY_VARIABLE,
     Context,
     Selection,
     context_of_uri,
@@ -44,7 +45,7 @@ def resolve_context(options: GlobalOptions) -> Context:
     key = _selecting_options(options)
     if key not in options.resolved:
         options.resolved[key] = _checked(select_context(*key, inherited_selection(options)), options)
-    context = options.resolved[key]
+    context = options.resolved[key].with_proxy(options.proxy_url)
     if context.name and context.client_conf and not context.is_default:
         context = replace(context, fallback_conf=options.client_conf)
     elif options.client_conf:
@@ -60,7 +61,8 @@ def inherited_selection(options: GlobalOptions) -> Selection | None:
 
 def use_configured_uri(options: GlobalOptions, uri: str) -> Context:
     """Declare that the command works on the cluster that a bookie's settings name, and return it."""
-    options.target = context_of_uri(uri, inherited_selection(options))
+    options.target = context_of_uri(uri, inherited_selection(options)).with_proxy(options.proxy_url)
+    use_proxy_of(options.target)
     return options.target
 
 
@@ -71,7 +73,7 @@ def select_configured_uri(options: GlobalOptions, uri: str) -> None:
     options.read_only |= configured.read_only
     resolve_context(options)
     key = _selecting_options(options)
-    options.resolved[key] = replace(options.resolved[key], pin=configured.pin)
+    options.resolved[key] = replace(options.resolved[key], pin=configured.pin, proxy_url=configured.proxy_url)
 
 
 def _selecting_options(options: GlobalOptions) -> tuple[str | None, str | None, Path | None]:
@@ -146,6 +148,34 @@ def _chosen() -> Context:
     return context
 
 
+def use_proxy_of(context: Context) -> None:
+    """Make all connections of this command use the proxy of `context`. Raises BadInputError."""
+    from bkctl.security.credentials import parse_proxy, set_process_proxy
+
+    is_variable = context.proxy_url == os.environ.get(PROXY_VARIABLE)
+    origin = PROXY_VARIABLE if is_variable else f"the proxy_url of the context '{context.label}'"
+    set_process_proxy(parse_proxy(context.proxy_url, origin))
+
+
+@contextlib.contextmanager
+def _proxy_variable(url: str) -> Iterator[None]:
+    previous = os.environ.get(PROXY_VARIABLE)
+    os.environ[PROXY_VARIABLE] = url
+    try:
+        yield
+    finally:
+        if previous is None:
+            del os.environ[PROXY_VARIABLE]
+        else:
+            os.environ[PROXY_VARIABLE] = previous
+
+
+def extend_proxy_to_session() -> None:
+    """Make --proxy-url the default for the clusters that a shell or `top` selects later."""
+    if url := global_options().proxy_url:
+        click.get_current_context().with_resource(_proxy_variable(url))
+
+
 def configure_client_security(context: Context, own: "BookieSettings | None" = None) -> None:
     """Configure the clients of this command from the bookie's settings `own` and the context's client files.
 
@@ -154,6 +184,7 @@ def configure_client_security(context: Context, own: "BookieSettings | None" = N
     from bkctl.client.factory import configure_process
     from bkctl.security.secrets import prompt_for_cluster
 
+    use_proxy_of(context)
     prompt_for_cluster(context.metadata_uri)
     if own is None and context.bookie_conf:
         from bkctl.config.bookie import load_bookie_settings

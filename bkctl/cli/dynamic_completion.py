@@ -92,7 +92,8 @@ def _context_of(line: Sequence[str]) -> "Context":
 
     uri, conf = _option(line, "-u", "--metadata-uri"), _option(line, "-c", "--conf")
     name = _option(line, "-C", "--context")
-    return select_context(uri, name, Path(conf) if conf else None, selection_of_parent())
+    context = select_context(uri, name, Path(conf) if conf else None, selection_of_parent())
+    return context.with_proxy(_option(line, "--proxy-url", "--proxy-url"))
 
 
 def local_values(kind: str, line: Sequence[str]) -> list[Value] | None:
@@ -134,7 +135,8 @@ def _files(line: Sequence[str], names: tuple[str, str], key: str, suffix: str) -
 def _of_cluster(kind: str, context: "Context", deadline_s: float) -> list[Value]:
     import hashlib
 
-    name = f"{kind}-{hashlib.sha256(context.metadata_uri.encode()).hexdigest()[:16]}"
+    route = context.metadata_uri + context.proxy_url.rpartition("@")[2]  # two networks may use the same names
+    name = f"{kind}-{hashlib.sha256(route.encode()).hexdigest()[:16]}"
     path = user_directory("cache") / "completion" / name
     if not _is_fresh(path) and os.fork() == 0:
         _refresh_and_end(path, kind, context)

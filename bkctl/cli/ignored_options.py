@@ -10,7 +10,7 @@ from typing import NamedTuple
 from bkctl.cli.traits import Traits
 
 OUTPUT = ("--output", "--columns", "--sort", "--filter", "--limit", "--no-headers", "--query", "--color")
-_SELECTION = ("--context", "--metadata-uri", "--read-migrated")
+_SELECTION = ("--context", "--metadata-uri", "--proxy-url", "--read-migrated")
 _CLUSTER = (*_SELECTION, "--conf")
 
 

@@ -7,6 +7,7 @@ command and group, and they all write to the single GlobalOptions of the invocat
 import copy
 import dataclasses
 import enum
+import re
 from collections.abc import Callable
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -47,6 +48,7 @@ class GlobalOptions:
     context: str | None = None
     metadata_uri: str | None = None
     bookie_conf: Path | None = None
+    proxy_url: str | None = dataclasses.field(default=None, repr=False)
     output: Output | None = None
     columns: tuple[str, ...] = ()
     sort: str | None = None
@@ -93,7 +95,28 @@ def command_line() -> str:
     """Return the current command line, which labels its undo records."""
     import shlex
 
-    return shlex.join(["bkctl", *(word for word in global_options().arguments if word != INHERITED)])
+    words = (word for word in global_options().arguments if word != INHERITED)
+    return shlex.join(["bkctl", *(hide_login(word) if "socks5" in word.lower() else word for word in words)])
+
+
+def hide_login(proxy_url: str) -> str:
+    """Replace the user and the password in a URL, even in a malformed one."""
+    return re.sub(r"(?s)^([\w=-]*://)?.*@", r"\1(hidden)@", proxy_url)
+
+
+def proxy_words() -> list[str]:
+    """Return the option that a suggested command needs to use the same proxy as the running one."""
+    url = global_options().proxy_url
+    return ["--proxy-url", hide_login(url)] if url else []
+
+
+def check_proxy_url(url: str, origin: str) -> None:
+    """Raise BadInputError unless `url` names a proxy, or explicitly none."""
+    from bkctl.config.contexts import NO_PROXY
+    from bkctl.runtime.socks import SocksProxy
+
+    if url != NO_PROXY:
+        SocksProxy.parse(url, origin)
 
 
 def is_dry_run() -> bool:
@@ -123,6 +146,8 @@ def _store(ctx: click.Context, param: click.Parameter, value: Any) -> None:
         value = tuple(name.strip() for name in value.split(",") if name.strip())
     elif param.name == "bookie_conf":
         value = Path(value)
+    elif param.name == "proxy_url":
+        check_proxy_url(value, "--proxy-url")
     elif param.name == "filters":
         value = options.filters + tuple(value)
     elif param.name == "read_migrated":
@@ -188,6 +213,12 @@ SHARED_OPTIONS: tuple[TyperOption, ...] = (
         "bookie_conf",
         metavar="FILE",
         help="Use the cluster and the credentials of this bk_server.conf.",
+    ),
+    _option(
+        "--proxy-url",
+        metavar="URL",
+        help="Connect through this proxy: socks5://HOST:PORT, or none. Default: that of the context, or "
+        "BKCTL_PROXY_URL.",
     ),
     _option(
         "--timeout",

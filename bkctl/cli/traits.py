@@ -30,6 +30,7 @@ class Traits:
             scratch ledgers, for the creation of a cluster, whose nodes must be those of Apache BookKeeper,
             and for its deletion, which must not create nodes again.
         cluster: It uses -C, -u and -c.
+        proxy: It uses --proxy-url, although it selects no `cluster`.
         timeout: Whether --timeout has an effect. By default, it has one if the command uses a `cluster`.
         rows: It prints rows, and takes the output options.
         one_row: It prints a single row, so that its help omits the options that select and order rows.
@@ -48,6 +49,7 @@ class Traits:
     read_only: bool | None = None
     recorded: bool = True
     cluster: bool = True
+    proxy: bool = False
     timeout: bool | None = None
     rows: bool = True
     one_row: bool = False
@@ -70,6 +72,8 @@ class Traits:
         match option:
             case "--context" | "--metadata-uri" | "--conf" | "--read-migrated":
                 return self.cluster
+            case "--proxy-url":
+                return self.cluster or self.proxy
             case "--timeout":
                 return self.cluster if self.timeout is None else self.timeout
             case "--yes" | "--no-input":

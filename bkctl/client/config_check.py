@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 from bkctl.client.factory import placement_problem, uses_pulsar_mapping
 from bkctl.config import file as config_file
-from bkctl.config.security import ClientConf, SecuritySettings, client_conf_of, read_client_conf
+from bkctl.config.security import CLIENT_KEYS, ClientConf, SecuritySettings, client_conf_of, read_client_conf
 from bkctl.errors import BadInputError
 from bkctl.placement.settings import RACK_AWARE, policy_name
 from bkctl.security.credentials import has_zookeeper_settings
@@ -52,7 +52,7 @@ def warnings_of_file(path: str) -> list[str]:
 def _misspelt_keys(path: str) -> Iterator[str]:
     """Report the unknown keys that resemble those of bkctl. A Java application's file has many others."""
     found = config_file.read(Path(path))
-    own = {each.metadata["key"] for each in fields(ClientConf)}
+    own = {each.metadata["key"] for each in CLIENT_KEYS}
     others = [key for key in found.assignments if key not in own]
     if not others:
         return

@@ -11,7 +11,7 @@ Heavy modules are imported lazily, because most commands need only a metadata se
 
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
-from dataclasses import fields
+from dataclasses import fields, replace
 from typing import TYPE_CHECKING, Any, Unpack
 
 from bkctl.config.contexts import select_context
@@ -19,7 +19,7 @@ from bkctl.errors import BadInputError
 from bkctl.formats import service_uri
 from bkctl.metadata.identity import ClusterCheck, IdentityGuard, check_for, identify
 from bkctl.metadata.store import SESSION_TIMEOUT_MS, MetadataStore, make_tree
-from bkctl.security.credentials import has_store_settings, process_access
+from bkctl.security.credentials import has_store_settings, process_access, set_process_proxy
 
 if TYPE_CHECKING:
     from bkctl.client.options import ClientOptions
@@ -41,11 +41,13 @@ def configure_process(*sources: "AccessSettings | None") -> None:
 
     Credentials come from the first source that enables TLS or authentication. If that has no admin token, the
     first token applies. Placement comes from the first source that sets a placement key.
-    Without sources, the process is anonymous and uses the default policy.
+    Without sources, the process is anonymous, uses the default policy, and has no proxy.
 
     Raises:
         BadInputError: a key file or a security setting cannot be used.
     """
+    if not sources:
+        set_process_proxy(None)
     given = [source for source in sources if source is not None]
     if not given and process_access() is None:
         return  # the process is already anonymous
@@ -55,8 +57,6 @@ def configure_process(*sources: "AccessSettings | None") -> None:
 
 
 def _merged(sources: "list[AccessSettings]") -> "ClientConf":
-    from dataclasses import replace
-
     from bkctl.config.security import ClientConf, SecuritySettings, client_conf_of, placement_of
 
     access = next(
@@ -114,6 +114,7 @@ def select_cluster(
     if uri:
         return uri, client_settings(**options), False, None
     cluster = select_context(None, context)
+    options.setdefault("proxy_url", cluster.proxy_url)
     file = cluster.client_conf
     settings = settings_from_file(file, **options) if file else client_settings(**options)
     return cluster.metadata_uri, settings, cluster.read_only, ClusterCheck(cluster)
@@ -265,6 +266,8 @@ async def temporary_pool(
 
 def _access(settings: "ClientSettings | None") -> "AccessSettings | None":
     configured = process_access()
-    if settings is not None and (configured is None or has_store_settings(settings)):
+    if settings is None:
+        return configured
+    if configured is None or has_store_settings(settings):
         return settings
-    return configured
+    return replace(configured, proxy_url=settings.proxy_url) if settings.proxy_url else configured

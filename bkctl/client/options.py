@@ -97,6 +97,7 @@ class ClientOptions(TypedDict, total=False):
     oxia_token: str
     admin_token: str
     http_tls: bool
+    proxy_url: str
 
 
 class LedgerOptions(TypedDict, total=False):

@@ -20,6 +20,7 @@ from bkctl.config.security import AccessSettings
 from bkctl.formats.frame import FRAME_BYTES_MAX
 from bkctl.placement.settings import RACK_AWARE, policy_of
 from bkctl.quorum.recovery import WINDOW_ENTRIES
+from bkctl.security.credentials import parse_proxy
 
 _MIB = 1024 * 1024
 _FINITE = ("recovery_window_entries", "session_timeout_ms")
@@ -185,6 +186,7 @@ class ClientSettings(AccessSettings):
     def __post_init__(self) -> None:
         check_fields(self, **_RULES)
         policy_of(self)
+        parse_proxy(self.proxy_url)
 
     @property
     def store_patience_ms(self) -> int | None:

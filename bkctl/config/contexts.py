@@ -2,7 +2,8 @@
 
 `$XDG_CONFIG_HOME/bkctl/contexts.json` is readable only by its owner and contains
 `{"current": NAME or null, "contexts": {NAME: {"metadata_uri": URI, "read_only": false}}}`. A context may also
-have a "client_conf". Shell completion reads the file while the user waits, so this module imports little.
+have a "client_conf" and a "proxy_url". Shell completion reads the file while the user waits, so this module
+imports little.
 """
 
 import contextlib
@@ -21,18 +22,25 @@ from bkctl.runtime.user_directories import user_directory
 
 URI_VARIABLE = "BKCTL_METADATA_URI"
 NAME_VARIABLE = "BKCTL_CONTEXT"
+PROXY_VARIABLE = "BKCTL_PROXY_URL"
+NO_PROXY = "none"  # instead of a URL, it overrides the proxy of a context or of the variable
 INHERITED_VARIABLE = "BKCTL_INHERITED"  # the selection of a parent process, as JSON
 PIN_VARIABLE = "BKCTL_INHERITED_PIN"  # separate, because earlier releases reject unknown keys in the above
 CHOICE_VARIABLE = "BKCTL_CHOICE_FILE"  # holds the name of the context that a script has selected itself
 
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}")
 _FILE_KEYS: dict[str, type] = {"current": str, "contexts": dict}
-_CONTEXT_KEYS: dict[str, type] = {"metadata_uri": str, "read_only": bool, "client_conf": str}
+_CONTEXT_KEYS: dict[str, type] = {
+    "metadata_uri": str,
+    "read_only": bool,
+    "client_conf": str,
+    "proxy_url": str,
+}
 
 
 @dataclass(frozen=True, slots=True)
 class Context:
-    """A cluster with its credentials. Only the first four attributes are stored.
+    """A cluster with its credentials. Only the first four attributes and `proxy_url` are stored.
 
     Attributes:
         name: Empty if the cluster comes from a URI or from a bookie's configuration.
@@ -43,6 +51,7 @@ class Context:
         failed_selection: Why a more specific selection named no cluster. This one must then not be changed.
         warnings: The mistakes in the contexts file that concern this cluster.
         pin: The instance id that sessions must find. Copies of a context share it.
+        proxy_url: The SOCKS5 proxy for all connections. It may contain a password.
     """
 
     name: str
@@ -55,6 +64,11 @@ class Context:
     failed_selection: str = ""
     warnings: tuple[str, ...] = ()
     pin: Pin = field(default_factory=Pin, compare=False)
+    proxy_url: str = field(default="", repr=False)
+
+    def with_proxy(self, url: str | None) -> "Context":
+        """Return this context with another proxy, if `url` names one or is NO_PROXY."""
+        return replace(self, proxy_url="" if url == NO_PROXY else url) if url else self
 
     @property
     def known_instance_id(self) -> str:
@@ -140,7 +154,10 @@ def _parsed_context(name: str, values: Any, path: Path) -> Context:
     read_only = any(value for key, value in values.items() if intended_key(key, _CONTEXT_KEYS) == "read_only")
     warnings = tuple(find_mistakes(values, _CONTEXT_KEYS, f"{path}, context '{name}'"))
     client_conf = os.path.expanduser(str(values.get("client_conf") or ""))
-    return Context(name, str(values["metadata_uri"]), read_only, client_conf, warnings=warnings)
+    proxy_url = str(values.get("proxy_url") or "")
+    return Context(
+        name, str(values["metadata_uri"]), read_only, client_conf, warnings=warnings, proxy_url=proxy_url
+    )
 
 
 def select_context(
@@ -156,7 +173,7 @@ def select_context(
     if isinstance(inherited, Context) and _is_named(inherited, uri, name, bookie_conf):
         return replace(inherited, is_default=False, failed_selection="")
     if uri:
-        return _context_at(uri)
+        return context_at(uri)
     if name:
         return _stored_context(read_contexts(), name)
     if bookie_conf is not None and (configured := _configured_uri(bookie_conf)):
@@ -170,7 +187,7 @@ def context_of_uri(uri: str, inherited: Selection | None) -> Context:
     with contextlib.suppress(BkctlError, OSError):
         if (selected := _without_options(inherited)).metadata_uri == uri:
             return replace(selected, is_default=False, failed_selection="")
-    return _context_at(uri)
+    return context_at(uri)
 
 
 def _is_named(context: Context, uri: str | None, name: str | None, bookie_conf: Path | None) -> bool:
@@ -199,9 +216,7 @@ def _default_context() -> Context:
         return _stored_context(contexts, contexts.current)
     failed = contexts.failed_selection
     if (file := os.environ.get("BOOKIE_CONF")) and (uri := _configured_uri(Path(file))):
-        return replace(
-            _context_at(uri), bookie_conf=file, failed_selection=failed, warnings=contexts.warnings
-        )
+        return replace(context_at(uri), bookie_conf=file, failed_selection=failed, warnings=contexts.warnings)
     known = ", ".join(contexts.by_name)
     how = f"choose a context: bkctl context use NAME ({known})" if known else "start one: bkctl cluster up -d"
     mistakes = "".join(f" ({each})" for each in (failed, *contexts.warnings) if each)
@@ -216,12 +231,15 @@ def _unless_empty(context: Context, skipped: Mapping[str, str | None]) -> Contex
     return replace(context, failed_selection=f"{empty[0]} is empty") if empty else context
 
 
-def _context_at(uri: str) -> Context:
-    return Context("", uri, client_conf=os.environ.get("BKCTL_CLIENT_CONF", ""))
+def context_at(uri: str) -> Context:
+    """Return a cluster without a name, with the client file and the proxy of the environment."""
+    context = Context("", uri, client_conf=os.environ.get("BKCTL_CLIENT_CONF", ""))
+    return context.with_proxy(os.environ.get(PROXY_VARIABLE))
 
 
 def _stored_context(contexts: Contexts, name: str) -> Context:
     found = contexts.get(name)
+    found = found.with_proxy(found.proxy_url or os.environ.get(PROXY_VARIABLE))
     client_conf = found.client_conf or os.environ.get("BKCTL_CLIENT_CONF", "")
     known = known_cluster(name, found.metadata_uri)
     pin = Pin(known.instance_id if known.enforced else "", name)
@@ -266,6 +284,8 @@ def environment_with(selection: Selection) -> dict[str, str]:
     values = asdict(selection)
     environment[PIN_VARIABLE] = json.dumps(values.pop("pin"))
     del values["warnings"]  # this process has reported them
+    if not selection.proxy_url:  # earlier releases reject the key
+        del values["proxy_url"]
     for key in ("client_conf", "fallback_conf", "bookie_conf"):  # a script may change its directory
         if values[key]:
             values[key] = os.path.abspath(values[key])
@@ -375,4 +395,6 @@ def _stored(context: Context, previous: Mapping[str, Any]) -> dict[str, Any]:
     stored: dict[str, Any] = {"metadata_uri": context.metadata_uri, "read_only": context.read_only}
     if context.client_conf:
         stored["client_conf"] = context.client_conf
+    if context.proxy_url:
+        stored["proxy_url"] = context.proxy_url
     return stored | {key: value for key, value in previous.items() if key not in _CONTEXT_KEYS}

@@ -1,6 +1,6 @@
 """The security and placement settings that clients and bookies share, and a bookie's access control."""
 
-from dataclasses import dataclass, fields, replace
+from dataclasses import dataclass, field, fields, replace
 from pathlib import Path
 from typing import Any
 
@@ -157,6 +157,11 @@ class AccessSettings(TlsSettings):
     BookKeeper's bookies over HTTPS.
     """
 
+    proxy_url: str = field(default="", repr=False)  # it has no key, because a file is shared between machines
+    """A SOCKS5 proxy for all connections, as `socks5://[USER:PASSWORD@]HOST[:PORT]`. It also resolves the
+    names of the cluster. Empty: connect directly.
+    """
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PlacementKeys(AccessSettings):
@@ -283,6 +288,10 @@ _CLIENT_OVERRIDES = {
 }
 
 
+CLIENT_KEYS = tuple(each for each in fields(ClientConf) if "key" in each.metadata)
+"""The fields that a client file can set."""
+
+
 def client_conf_of(settings: AccessSettings) -> ClientConf:
     """Return the effective configuration of a client with these settings, which may be a bookie's.
 
@@ -305,7 +314,7 @@ def placement_of(settings: PlacementKeys) -> dict[str, Any]:
 def as_client_conf(settings: AccessSettings) -> str:
     """Return a client file that gives another process the same configuration. It may contain secrets."""
     text, conf = "", client_conf_of(settings)
-    for each in fields(ClientConf):
+    for each in CLIENT_KEYS:
         value = getattr(conf, each.name)
         if value != each.default:
             text = properties.with_value(text, each.metadata["key"], config_fields.as_text(value))
@@ -322,12 +331,14 @@ def read_client_conf(path: str) -> ClientConf:
     system_properties.apply(found)
     for reason in remove_unsupported_provider(found):
         raise BadInputError(reason)
-    values, _ = config_fields.read(found, fields(ClientConf))
+    values, _ = config_fields.read(found, CLIENT_KEYS)
     return ClientConf(**values)
 
 
 def admin_access(settings: AccessSettings | None) -> AccessSettings | None:
     """Return a client's own credentials for admin services, or None to use those of the process."""
-    if settings is None or not (settings.tls or settings.http_tls or settings.admin_token):
+    if settings is None or not (
+        settings.tls or settings.http_tls or settings.admin_token or settings.proxy_url
+    ):
         return None
     return client_conf_of(settings)

@@ -21,6 +21,7 @@ from bkctl.errors import (
 )
 from bkctl.metadata.registration import RegistrationClient
 from bkctl.runtime import connection_errors, running_time
+from bkctl.runtime.resolver import Proxy
 from bkctl.security.certificate import CertificateInfo, format_days, parse_certificates
 from bkctl.security.key_stores import read_password, trusted_certificates
 from bkctl.security.presented import other_key_stores
@@ -115,19 +116,19 @@ class TlsOffer:
 
 async def probe_tls(channel: BookieChannel, registration: RegistrationClient) -> TlsOffer:
     """Probe a bookie over the TLS `channel`. If the handshake fails, still try to fetch its certificate."""
-    bookie_id, keys = channel.bookie_id, channel.credentials.keys
+    bookie_id, keys, proxy = channel.bookie_id, channel.credentials.keys, channel.credentials.proxy
     assert keys is not None
     offer = TlsOffer(bookie_id, "unknown")
     try:
         address = await registration.resolve(bookie_id)
         offer = replace(offer, address=str(address))
         async with running_time.timeout(_HANDSHAKE_S):
-            offer = await _handshake(offer, address, keys)
+            offer = await _handshake(offer, address, keys, proxy)
     except SecurityError as error:
         offer = replace(offer, fault=str(error), cause=error.fault)
         with suppress(OSError, BkctlError):  # then no certificate is reported
             async with running_time.timeout(_HANDSHAKE_S):
-                return await _handshake(offer, address, ReloadingContext.for_inspection(keys.settings))
+                return await _handshake(offer, address, ReloadingContext.for_inspection(keys.settings), proxy)
     except (OSError, BkctlError) as error:
         late = connection_errors.within(_HANDSHAKE_S * 1000, "handshake")
         offer = replace(
@@ -136,8 +137,10 @@ async def probe_tls(channel: BookieChannel, registration: RegistrationClient) ->
     return offer if offer.fault else await _with_certificate_rejection(offer, channel)
 
 
-async def _handshake(offer: TlsOffer, address: Address, keys: ReloadingContext) -> TlsOffer:
-    starting = await StartTls.open(address, keys)
+async def _handshake(
+    offer: TlsOffer, address: Address, keys: ReloadingContext, proxy: Proxy | None
+) -> TlsOffer:
+    starting = await StartTls.open(address, keys, proxy)
     try:
         began_s = time.perf_counter()
         session = (await starting.encrypt()).session

@@ -26,11 +26,20 @@ class NameLookupError(socket.gaierror):
         return f"host {host} cannot be looked up: {os.strerror(number) if number > 0 else f'error {number}'}"
 
 
+class ProxyError(ConnectionError):
+    """The proxy itself has failed, which is no evidence about the server behind it."""
+
+
+def cause_of_timeout(error: TimeoutError) -> NameLookupError | ProxyError | None:
+    """Return the step that a timeout has interrupted, if the server had not been contacted yet."""
+    interrupted = error.__context__ and error.__context__.__cause__  # see `resolver.Lookup.wait`
+    return interrupted if isinstance(interrupted, NameLookupError | ProxyError) else None
+
+
 def reason(error: Exception, host: str = "", *, late: str = TIMEOUT_REASON) -> str:
     """Describe a failed connection or request to `host` in one line. `late` is the text for a timeout."""
     if isinstance(error, TimeoutError) and error.errno is None:
-        interrupted = error.__context__ and error.__context__.__cause__  # see `resolver.Lookup.wait`
-        return str(interrupted) if isinstance(interrupted, NameLookupError) else late
+        return str(cause_of_timeout(error) or late)
     if isinstance(error, OSError) and (numbers := _NUMBERS.findall(str(error))):
         return "; ".join(dict.fromkeys(_words(int(number), host) for number in numbers))
     return " ".join(str(error).split()) or type(error).__name__

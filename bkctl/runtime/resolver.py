@@ -19,7 +19,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any, Protocol, TypeVar
 
 from bkctl.runtime import running_time
 from bkctl.runtime.connection_errors import NameLookupError
@@ -33,6 +33,13 @@ _STALLED_S = 1.0
 _TRY_AGAIN = 2  # of netdb.h
 
 _Query = Callable[[str], list[str]]
+
+
+class Proxy(Protocol):
+    """Connects to hosts on behalf of this process, and resolves their names itself. `str` gives its URL."""
+
+    async def open_socket(self, host: str, port: int) -> socket.socket:
+        """Return a non-blocking socket that leads to the host. Raises OSError, which may be a ProxyError."""
 
 
 class Lookup:
@@ -250,21 +257,43 @@ def _first_qualified(names: list[str]) -> str:
 
 
 async def connect(
-    factory: Callable[[], ProtocolType], host: str, port: int
+    factory: Callable[[], ProtocolType], host: str, port: int, proxy: Proxy | None = None
 ) -> tuple[asyncio.Transport, ProtocolType]:
     """Resolve `host`, and connect as the event loop's `create_connection` does. Raises OSError."""
-    return await _connect_to_any(host, port, partial(asyncio.get_running_loop().create_connection, factory))
+    loop = asyncio.get_running_loop()
+    if proxy is not None:
+        return await loop.create_connection(factory, sock=await proxy.open_socket(host, port))
+    return await _connect_to_any(host, port, partial(loop.create_connection, factory))
 
 
 async def open_stream(
-    host: str, port: int, **options: Any
+    host: str, port: int, proxy: Proxy | None = None, **options: Any
 ) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
     """Resolve `host`, and connect as `asyncio.open_connection` does. Raises OSError.
 
     The option `ssl` requires `server_hostname`, because the certificate would otherwise be checked against
     the address.
     """
+    if proxy is not None:
+        return await asyncio.open_connection(sock=await proxy.open_socket(host, port), **options)
     return await _connect_to_any(host, port, partial(asyncio.open_connection, **options))
+
+
+async def open_socket(host: str, port: int) -> socket.socket:
+    """Resolve `host`, and return a connected, non-blocking socket. Raises OSError."""
+    return await _connect_to_any(host, port, _connected_socket)
+
+
+async def _connected_socket(address: str, port: int) -> socket.socket:
+    connection = socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET)
+    try:
+        connection.setblocking(False)
+        connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        await asyncio.get_running_loop().sock_connect(connection, (address, port))
+    except BaseException:
+        connection.close()
+        raise
+    return connection
 
 
 async def _connect_to_any(host: str, port: int, attempt: Callable[[str, int], Awaitable[T]]) -> T:

@@ -11,6 +11,7 @@ from bkctl.config.contexts import (
     INHERITED_VARIABLE,
     NAME_VARIABLE,
     PIN_VARIABLE,
+    PROXY_VARIABLE,
     URI_VARIABLE,
     Selection,
     environment_with,
@@ -18,7 +19,7 @@ from bkctl.config.contexts import (
 from bkctl.security.secrets import prompted_secrets_environment
 
 _CLUSTER_VARIABLES = (
-    URI_VARIABLE, NAME_VARIABLE, INHERITED_VARIABLE, CHOICE_VARIABLE, PIN_VARIABLE,
+    URI_VARIABLE, NAME_VARIABLE, INHERITED_VARIABLE, CHOICE_VARIABLE, PIN_VARIABLE, PROXY_VARIABLE,
     "BKCTL_CLIENT_CONF", "BKCTL_LEDGER_PASSWORD", "BKCTL_TYPED",
 )  # fmt: skip
 _PACKAGE_PARENT = str(Path(__file__).parents[2])

@@ -1,4 +1,4 @@
-"""The process-wide credentials for metadata stores and admin services.
+"""The process-wide credentials for metadata stores and admin services, and the proxy of a command.
 
 A process has one identity: that of a command's context, or that of a bookie with its own keys.
 `bkctl.client.transport.handshake` holds the corresponding credentials for bookie connections.
@@ -12,8 +12,10 @@ from bkctl.errors import BadInputError
 
 if TYPE_CHECKING:  # most commands use no credentials
     from bkctl.config.security import AccessSettings
+    from bkctl.runtime.resolver import Proxy
 
 _access: "AccessSettings | None" = None
+_proxy: "Proxy | None" = None
 
 
 def set_process_access(settings: "AccessSettings | None") -> None:
@@ -25,6 +27,26 @@ def set_process_access(settings: "AccessSettings | None") -> None:
 def process_access() -> "AccessSettings | None":
     """Return the default credentials of this process, or None if it has none."""
     return _access
+
+
+def parse_proxy(url: str, origin: str = "proxy_url") -> "Proxy | None":
+    """Return the proxy at `url`, or None if that is empty. Raises BadInputError, which names `origin`."""
+    if not url:
+        return None
+    from bkctl.runtime.socks import SocksProxy
+
+    return SocksProxy.parse(url, origin)
+
+
+def set_process_proxy(proxy: "Proxy | None") -> None:
+    """Set the proxy of the running command. A program gives each of its clients a `proxy_url` instead."""
+    global _proxy
+    _proxy = proxy
+
+
+def proxy_of(settings: "AccessSettings | None" = None) -> "Proxy | None":
+    """Return the proxy of a client: that of its settings, or else that of the running command."""
+    return parse_proxy(settings.proxy_url) if settings is not None and settings.proxy_url else _proxy
 
 
 def has_store_settings(settings: "AccessSettings") -> bool:

@@ -12,6 +12,8 @@ from urllib.parse import unquote, urlsplit
 from bkctl.config.security import AccessSettings
 from bkctl.errors import BadInputError
 from bkctl.formats import properties
+from bkctl.runtime.resolver import Proxy
+from bkctl.security.credentials import proxy_of
 from bkctl.security.key_stores import load_key_and_chain, read_password, trusted_certificates
 from bkctl.security.secrets import read_private, read_token, source_of
 
@@ -34,6 +36,7 @@ class OxiaAccess:
     tls: bool = False
     token_source: str = ""
     settings: AccessSettings = field(default_factory=AccessSettings, repr=False)
+    proxy: Proxy | None = None
 
     @property
     def identity(self) -> tuple[object, ...]:
@@ -87,6 +90,7 @@ def oxia_access(settings: AccessSettings | None, config_file: str = "") -> OxiaA
         settings.oxia_tls or has_store or enable_tls == "true",
         settings.oxia_token or _token_source(config_file, values),
         settings,
+        proxy_of(settings),
     )
 
 

@@ -11,10 +11,12 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from bkctl.errors import BadInputError
+from bkctl.security.credentials import proxy_of
 from bkctl.security.secrets import read_secret, source_of, warn_if_exposed
 
 if TYPE_CHECKING:  # most clusters use none of these
     from bkctl.config.security import AccessSettings, TlsSettings
+    from bkctl.runtime.resolver import Proxy
     from bkctl.security.sasl import SaslClient
     from bkctl.security.zookeeper_kerberos import ZooKeeperKerberos
 
@@ -43,6 +45,7 @@ class ZooKeeperAccess:
         context: returns the TLS context for the next connection; None for plaintext.
         requests_per_s: the limit of the session's requests; 0 or less for none.
         source: the settings from which `renewed` reads the credentials again.
+        proxy: if set, it resolves the names of the servers, and connects to them.
     """
 
     user: str = ""
@@ -53,11 +56,14 @@ class ZooKeeperAccess:
     context: Callable[[], ssl.SSLContext] | None = field(default=None, repr=False, compare=False)
     source: "AccessSettings | None" = field(default=None, repr=False, compare=False)
     requests_per_s: float = 0
+    proxy: "Proxy | None" = None
 
     def renewed(self) -> "ZooKeeperAccess":
         """Return a copy with the credentials read again, or this object if they have become unusable."""
         try:
-            return zookeeper_access(self.source) if self.source is not None else self
+            return (
+                replace(zookeeper_access(self.source), proxy=self.proxy) if self.source is not None else self
+            )
         except BadInputError as error:
             log.warning(
                 "cannot reload the ZooKeeper credentials, so the previous ones stay in use: %s", error
@@ -74,7 +80,7 @@ class ZooKeeperAccess:
     def new_login(self, host: str, address: str) -> "SaslClient | None":
         """Create a SASL client for the server `host` at `address`, or return None if SASL is not used."""
         if self.tickets is not None:
-            return self.tickets.new_login(host, address)
+            return self.tickets.new_login(host, address if self.proxy is None else None)
         if not self.user or self.plain:
             return None
         from bkctl.security.digest_md5 import DigestClient
@@ -87,8 +93,9 @@ OPEN = ZooKeeperAccess()
 
 def zookeeper_access(settings: "AccessSettings | None") -> ZooKeeperAccess:
     """Build the ZooKeeper credentials from the settings. Raises BadInputError if they are unusable."""
+    proxy = proxy_of(settings)
     if settings is None:
-        return OPEN
+        return OPEN if proxy is None else ZooKeeperAccess(proxy=proxy)
     if settings.zk_scheme not in ("sasl", "digest"):
         raise BadInputError(f"bkctl.zookeeperScheme={settings.zk_scheme}: choose from sasl and digest")
     access = _identity(settings)
@@ -104,6 +111,7 @@ def zookeeper_access(settings: "AccessSettings | None") -> ZooKeeperAccess:
         private=settings.zk_private,
         context=context,
         source=settings,
+        proxy=proxy,
         requests_per_s=settings.zk_requests_per_s,
     )
 

@@ -31,15 +31,18 @@ class ZooKeeperKerberos:
     host: str
     canonical: bool
 
-    def new_login(self, host: str, address: str) -> "KerberosClient":
+    def new_login(self, host: str, address: str | None) -> "KerberosClient":
         from bkctl.security.kerberos import KerberosClient
 
         return KerberosClient(dict(self.options), self.service, self.host_of(host, address), exact=True)
 
-    def host_of(self, host: str, address: str) -> str:
-        """Return the host part of the principal for the server that the metadata URI calls `host`."""
-        if self.host:
-            return self.host
+    def host_of(self, host: str, address: str | None) -> str:
+        """Return the host part of the principal for the server that the metadata URI calls `host`.
+
+        Behind a proxy, the `address` is None, and no name is looked up.
+        """
+        if self.host or address is None:
+            return self.host or host
         return _canonical(host, address) if self.canonical or host == address else host
 
 

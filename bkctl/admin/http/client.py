@@ -222,7 +222,9 @@ async def _connect(
 ) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
     """Open a connection. With HTTPS, the certificate must be valid for `name` or one of `others`."""
     address, context = endpoint.address, endpoint.context
-    connect = partial(resolver.open_stream, address.host, address.port, limit=RESPONSE_BYTES_MAX)
+    connect = partial(
+        resolver.open_stream, address.host, address.port, endpoint.proxy, limit=RESPONSE_BYTES_MAX
+    )
     if context is None:
         return await connect()
     try:

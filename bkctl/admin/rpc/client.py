@@ -12,6 +12,7 @@ import it inside the function that needs it.
 import asyncio
 from collections.abc import AsyncIterator, Iterator
 from contextlib import contextmanager
+from functools import partial
 from types import TracebackType
 from typing import TYPE_CHECKING, Any
 
@@ -21,15 +22,21 @@ from bkctl.admin.endpoint import AdminEndpoint, find_endpoint
 from bkctl.admin.rpc import stubs
 from bkctl.admin.rpc.channel import AdminChannel, completes_within
 from bkctl.admin.rpc.scrub_messages import decode_scrub_status
-from bkctl.admin.rpc.tunnel import Tunnel
 from bkctl.admin.v1 import admin_pb2 as pb
-from bkctl.errors import BkctlError, BookieHandleNotAvailableError, NotFoundError, SecurityError
+from bkctl.errors import (
+    BkctlError,
+    BookieHandleNotAvailableError,
+    ConnectionFault,
+    NotFoundError,
+    SecurityError,
+)
 from bkctl.formats.bookie_identity import BookieIdentity
 from bkctl.formats.scrub import ScrubStatus
 from bkctl.formats.service_info import ADMIN_GRPC
 from bkctl.metadata.registration import RegistrationClient
 from bkctl.runtime import connection_errors, resolver
 from bkctl.runtime.addresses import authority
+from bkctl.runtime.tunnel import Tunnel
 from bkctl.types import Address, BookieId
 
 if TYPE_CHECKING:
@@ -69,9 +76,8 @@ class AdminClient:
         self._endpoint = endpoint if isinstance(endpoint, AdminEndpoint) else AdminEndpoint(endpoint)
         self.address = self._endpoint.address
         self._timeout_s = timeout_s
-        self._tunnel = Tunnel(self._endpoint) if self._endpoint.encrypted else None
-        self._opening = asyncio.Lock()
-        self._tunnel_target = ""
+        is_direct = not self._endpoint.encrypted and self._endpoint.proxy is None
+        self._tunnel = None if is_direct else Tunnel(partial(_connect_tunnel, self._endpoint))
         self._channel: AdminChannel | None = None
         self._is_closed = False
         self._metadata: tuple[tuple[str, str], ...] = ()
@@ -107,11 +113,9 @@ class AdminClient:
         return self._channel
 
     async def _target(self) -> str:
-        if self._tunnel is not None:  # it resolves the name for each connection
-            async with self._opening:
-                self._tunnel_target = self._tunnel_target or await self._tunnel.open()
-            return self._tunnel_target
         try:
+            if self._tunnel is not None:  # the name is resolved for each connection
+                return await self._tunnel.open()
             addresses = await resolver.resolve(self.address.host, self._timeout_s)
         except OSError as error:
             raise BookieHandleNotAvailableError(f"{self._where}: {error}") from error
@@ -302,7 +306,10 @@ class AdminClient:
         if tunnel_error is None or error.code() is not grpc.StatusCode.UNAVAILABLE:
             return stubs.translate_error(error, self._where)
         kind = SecurityError if isinstance(tunnel_error, SecurityError) else BookieHandleNotAvailableError
-        return kind(f"{self._where}: {connection_errors.reason(tunnel_error, self.address.host)}")
+        failure = kind(f"{self._where}: {connection_errors.reason(tunnel_error, self.address.host)}")
+        if isinstance(tunnel_error, connection_errors.ProxyError):
+            failure.fault = ConnectionFault.PROXY
+        return failure
 
     async def _stream(self, name: str, request: Any) -> AsyncIterator[Any]:
         channel = await self._open_verified()
@@ -311,6 +318,15 @@ class AdminClient:
             async for response in call:
                 channel.has_response = True
                 yield response
+
+
+async def _connect_tunnel(endpoint: AdminEndpoint, protocol: asyncio.Protocol) -> None:
+    if endpoint.encrypted:
+        from bkctl.admin.tls import connect_tls
+
+        await connect_tls(protocol, endpoint, ["h2"])
+    else:
+        await resolver.connect(lambda: protocol, endpoint.address.host, endpoint.address.port, endpoint.proxy)
 
 
 async def connect(
@@ -341,7 +357,10 @@ async def connect(
         await client.close()
         rpc_address = info.bookie_rpc_address
         elsewhere = rpc_address is None or rpc_address.host != address.host
-        if isinstance(error, BookieHandleNotAvailableError) and address.is_loopback and elsewhere:
+        is_unreachable = (
+            isinstance(error, BookieHandleNotAvailableError) and error.fault is not ConnectionFault.PROXY
+        )
+        if is_unreachable and address.is_loopback and elsewhere:
             raise BookieHandleNotAvailableError(
                 f"the admin service of bookie {bookie_id} listens only on its own machine ({address}):"
                 " run the command there, or set bkctl.adminHost"

@@ -13,10 +13,11 @@ from importlib import import_module
 from typing import TYPE_CHECKING
 
 from bkctl.admin.authorizer import Authorizer, Caller, identify_caller
-from bkctl.admin.sockets import RelayProtocol, create_listening_socket
+from bkctl.admin.sockets import create_listening_socket
 from bkctl.errors import BookieExitCode, BookieStartError
 from bkctl.runtime import resolver
 from bkctl.runtime.connection_errors import NameLookupError
+from bkctl.runtime.relay import RelayProtocol
 from bkctl.runtime.servers import stop_accepting
 from bkctl.runtime.tasks import cancel
 from bkctl.server.fd_limit import open_files_max, with_fd_reserve

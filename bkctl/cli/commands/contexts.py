@@ -11,7 +11,7 @@ from bkctl.cli import confirm
 from bkctl.cli.app import CommandGroup
 from bkctl.cli.context import announce_current_context, configure_client_security, resolve_context
 from bkctl.cli.description import Description, emit_descriptions, fields_of
-from bkctl.cli.options import global_options
+from bkctl.cli.options import check_proxy_url, global_options, hide_login
 from bkctl.cli.render import Column, Row, emit
 from bkctl.cli.traits import Traits
 from bkctl.config.contexts import (
@@ -31,6 +31,7 @@ app = CommandGroup("Manage named clusters and select one.")
 
 Name = Annotated[str, typer.Argument(metavar="NAME", help="Name of the context.")]
 
+_PROXY_KEY = "proxy-url"
 _COLUMNS = [
     Column("name"),
     Column("current"),
@@ -38,6 +39,7 @@ _COLUMNS = [
     Column("read_only"),
     Column("client_conf", wide=True),
     Column("instance_id", wide=True),
+    Column("proxy_url", wide=True),
 ]
 
 
@@ -49,6 +51,7 @@ def _row(context: Context, current: str | None) -> Row:
         "read_only": context.read_only,
         "client_conf": context.client_conf or None,
         "instance_id": context.known_instance_id or None,
+        "proxy_url": hide_login(context.proxy_url) or None,
     }
 
 
@@ -87,7 +90,7 @@ def use_context(name: Name) -> None:
 
 
 @app.command("add")
-@Traits(changes=True, read_only=False, cluster=False, rows=False)
+@Traits(changes=True, read_only=False, cluster=False, proxy=True, rows=False)
 def add_context(
     name: Name,
     uri: Annotated[str, typer.Argument(metavar="URI", help="Metadata URI of the cluster.")],
@@ -135,6 +138,8 @@ def add_context(
 
     `bkctl context add b zk://h1:2181/ledgers --ca ca.crt --cert b.crt --key b.key`
 
+    `bkctl context add far zk://h1:2181/ledgers --proxy-url socks5://localhost:1080`
+
     The context stores the cluster's instance id, and then rejects changes to any other cluster at that URI.
     If the cluster is unavailable, the first command that reaches it stores the id.
     """
@@ -154,7 +159,10 @@ def add_context(
         if name in contexts.by_name and not replace:
             raise ConflictError(f"there is already a context '{name}'; add --replace to overwrite it")
         plan = f"{'replaces' if name in contexts.by_name else 'adds'} the context '{name}' for {uri}"
-        contexts.add(Context(name, uri, read_only, str(client_conf.absolute()) if client_conf else ""))
+        added = Context(name, uri, read_only, proxy_url=global_options().proxy_url or "")
+        contexts.add(
+            dataclasses.replace(added, client_conf=str(client_conf.absolute()) if client_conf else "")
+        )
         if tls_settings:
             file = contexts_path().with_name(f"{name}.conf")
             for other in contexts.by_name.values():
@@ -162,7 +170,7 @@ def add_context(
                     raise ConflictError(f"the context '{other.name}' uses {file}; choose another name")
             confirm.preview(f"{plan}, and writes its TLS settings to {file}")
             replace_file(file.resolve(), tls_settings)
-            contexts.add(Context(name, uri, read_only, str(file)))
+            contexts.add(dataclasses.replace(added, client_conf=str(file)))
         confirm.preview(plan)
         previous = contexts.current
         if use or previous is None:
@@ -190,7 +198,7 @@ def _identify_new_context(name: str, uri: str) -> None:
 
 
 @app.command("accept")
-@Traits(changes=True, read_only=False, cluster=False, timeout=True, rows=False)
+@Traits(changes=True, read_only=False, cluster=False, proxy=True, timeout=True, rows=False)
 def accept_context(
     name: Name,
     instance_id: Annotated[
@@ -209,7 +217,7 @@ def accept_context(
     from bkctl.client.factory import fetch_instance_id
     from bkctl.metadata.identity import require_same_cluster
 
-    context = select_context(None, name)
+    context = select_context(None, name).with_proxy(global_options().proxy_url)
     uri = context.metadata_uri
     configure_client_security(context)
     found = run(fetch_instance_id(uri))
@@ -258,8 +266,10 @@ def set_context(
 
     `bkctl context set prod bkctl.zookeeperUser=ops bkctl.zookeeperPassword=prompt`
 
+    `bkctl context set prod proxy-url=socks5://localhost:1080`
+
     The keys are those of the Java client. A bookie has them too, so `bkctl bookie config get -o wide`
-    describes them.
+    describes them. The additional key `proxy-url` is stored in the context itself.
 
     The options are written to the context's client file, which is created if necessary. Do not pass a secret
     itself. Specify a private file, `env:NAME` or `prompt` instead.
@@ -268,14 +278,21 @@ def set_context(
     from bkctl.config.security import read_client_conf
 
     wanted = dict(map(_setting, pairs))
+    proxy_url = wanted.pop(_PROXY_KEY, None)
     with edit_contexts() as contexts:
         _report_mistakes(contexts)
         context = contexts.get(name)
+        if proxy_url is not None:
+            contexts.add(context := dataclasses.replace(context, proxy_url=proxy_url))
+            if not wanted:
+                confirm.preview(f"{'sets' if proxy_url else 'removes'} the proxy of the context '{name}'")
+                return
         file = Path(context.client_conf or contexts_path().with_name(f"{name}.conf"))
 
         def check(new: Path) -> None:
             read_client_conf(str(new))
-            confirm.preview(f"sets {', '.join(wanted)} in {file}")
+            also = "" if proxy_url is None else ", and changes the proxy"
+            confirm.preview(f"sets {', '.join(wanted)} in {file}{also}")
 
         set_values(file, wanted, check)
         contexts.add(dataclasses.replace(context, client_conf=str(file)))
@@ -289,7 +306,11 @@ def _setting(text: str) -> tuple[str, str]:
 
     key, equals, value = (part.strip() for part in text.partition("="))
     if not equals or not key:
-        raise BadInputError(f"cannot use '{key}'; write KEY=VALUE")
+        raise BadInputError(f"cannot use '{hide_login(key)}'; write KEY=VALUE")
+    if key.replace("_", "-") == _PROXY_KEY:
+        if value:
+            check_proxy_url(value, key)
+        return _PROXY_KEY, value
     known = settings_as_text(BookieSettings())
     if key in SECRETS:
         raise BadInputError(
@@ -297,7 +318,7 @@ def _setting(text: str) -> tuple[str, str]:
             f" {key}Path to it"
         )
     if key not in known and not upstream_keys.is_known(key):
-        near = difflib.get_close_matches(key, [*known, *upstream_keys.KNOWN], n=1)
+        near = difflib.get_close_matches(key, [_PROXY_KEY, *known, *upstream_keys.KNOWN], n=1)
         hint = f"did you mean {near[0]}?" if near else "'bkctl bookie config get' lists all"
         raise BadInputError(f"no setting '{key}'; {hint}")
     path = Path(value).expanduser()

@@ -75,7 +75,8 @@ class _Name:
 class RackScript:
     """Runs a topology script, which prints a location for each IP address, and caches the results."""
 
-    def __init__(self, program: str, args_max: int) -> None:
+    def __init__(self, program: str, args_max: int, *, is_proxied: bool = False) -> None:
+        self._is_proxied = is_proxied
         self.fault = ""
         """The reason for the script's most recent failure."""
         self._program = program
@@ -108,11 +109,18 @@ class RackScript:
 
     def lookup_fault(self, host: str) -> str:
         """Return why `locations` found no address for `host`, or "" if it did."""
+        if self._is_proxied and not resolver.is_address(host):
+            return (
+                f"the rack script needs the IP address of {host}, which a proxy does not report;"
+                " run this inside the cluster, or replace the script with 'bkctl rack set'"
+            )
         name = self._names.get(host)
         return "" if name is None or name.address else name.fault
 
     async def _addresses(self, hosts: Sequence[str]) -> dict[str, str]:
         """Return the addresses of the hosts that have one."""
+        if self._is_proxied:  # a local lookup could find another machine, and thus a wrong rack
+            return {host: host for host in hosts if resolver.is_address(host)}
         for host in hosts:
             if host not in self._names:
                 self._names[host] = _Name(host, math.inf) if resolver.is_address(host) else _Name()

@@ -19,6 +19,7 @@ from bkctl.formats.rack_map import Groups
 from bkctl.metadata.rack_mapping import RackMapping
 from bkctl.metadata.registration import RegistrationClient
 from bkctl.metadata.store import MetadataStore
+from bkctl.security.credentials import proxy_of
 from bkctl.types import BookieId
 
 log = logging.getLogger(__name__)
@@ -37,6 +38,8 @@ class TopologySettings(Protocol):
     def own_location(self) -> str: ...
     @property
     def ignore_own_location(self) -> bool: ...
+    @property
+    def proxy_url(self) -> str: ...
 
 
 class Topology:
@@ -50,8 +53,11 @@ class Topology:
         self._mapping = mapping
         self._registration = registration
         self._file = RackFile(Path(settings.rack_file)) if settings.rack_file else None
+        self._is_proxied = bool(settings.proxy_url or proxy_of())
         self._script = (
-            RackScript(settings.rack_script, settings.rack_script_args_max) if settings.rack_script else None
+            RackScript(settings.rack_script, settings.rack_script_args_max, is_proxied=self._is_proxied)
+            if settings.rack_script
+            else None
         )
         self._settings = settings
         self._faults: dict[BookieId, str] = {}  # why the script could not locate these
@@ -126,7 +132,7 @@ class Topology:
             self.own = ""
         elif reported:
             self.own = reported if reported.startswith("/") else f"/{reported}"
-        else:
+        elif not self._is_proxied:  # otherwise this machine's addresses are those of another network
             self.own = next((rack for name in names if (rack := racks.get(name))), "")
 
     async def _hosts(self, bookie_ids: Iterable[BookieId]) -> dict[BookieId, str]:

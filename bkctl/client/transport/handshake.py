@@ -7,7 +7,7 @@ from bkctl.errors import UnauthorizedAccessError
 from bkctl.formats.result_code import explain_unauthenticated
 from bkctl.runtime import resolver
 from bkctl.runtime.threads import in_thread
-from bkctl.security.credentials import process_access, set_process_access
+from bkctl.security.credentials import parse_proxy, process_access, proxy_of, set_process_access
 
 if TYPE_CHECKING:  # commands import this module before they need any of these
     from bkctl.client.transport.auth import ClientAuthHandler
@@ -18,7 +18,7 @@ if TYPE_CHECKING:  # commands import this module before they need any of these
 
 
 class Credentials(NamedTuple):
-    """The TLS context and the authentication that a client presents to bookies.
+    """The TLS context and the authentication that a client presents to bookies, and its proxy.
 
     Connections are in plaintext if `keys` is None. If `new_login` is set, the client authenticates as `user`.
     """
@@ -26,6 +26,13 @@ class Credentials(NamedTuple):
     keys: "ReloadingContext | None" = None
     new_login: "SaslClientFactory | None" = None
     user: str = ""
+    proxy: resolver.Proxy | None = None
+
+    def with_defaults(self) -> "Credentials":
+        """Return these credentials, with the identity and the proxy of the process where they have none."""
+        own = self if self.keys or self.new_login else process_credentials()
+        proxy = self.proxy or proxy_of()
+        return own if proxy is None else own._replace(proxy=proxy)
 
     def explain_rejection(self, permission: str) -> str:
         """Explain why a bookie returns EUA when these credentials are used for the given permission."""
@@ -75,7 +82,8 @@ def credentials_of(settings: "AccessSettings") -> Credentials:
         from bkctl.security.sasl import sasl_client_factory
 
         user, new_login = sasl_client_factory(settings)
-    return Credentials(keys, new_login, user) if keys or new_login else NO_CREDENTIALS
+    proxy = parse_proxy(settings.proxy_url)
+    return Credentials(keys, new_login, user, proxy) if keys or new_login or proxy else NO_CREDENTIALS
 
 
 def process_credentials() -> Credentials:
@@ -101,30 +109,30 @@ async def connect(protocol: asyncio.Protocol, target: "BookieTarget", credential
         SecurityError: The bookie does not offer TLS, or its certificate cannot be verified.
         UnauthorizedAccessError: The bookie rejected the client.
     """
-    keys, new_login, user = credentials
+    new_login, user = credentials.new_login, credentials.user
     if new_login is None:
-        await _connect(protocol, target, keys)
+        await _connect(protocol, target, credentials)
         return
     login = new_login(target.address.host)
     try:
-        handler = await _authenticate(login, target, keys)
+        handler = await _authenticate(login, target, credentials)
     except UnauthorizedAccessError as error:
         if not login.refresh_credentials():
             raise UnauthorizedAccessError(f"{error} (user {user})" if user else str(error)) from error
-        handler = await _authenticate(new_login(target.address.host), target, keys)
+        handler = await _authenticate(new_login(target.address.host), target, credentials)
     handler.transport.set_protocol(protocol)
     protocol.connection_made(handler.transport)
 
 
 async def _authenticate(
-    login: "SaslClient", target: "BookieTarget", keys: "ReloadingContext | None"
+    login: "SaslClient", target: "BookieTarget", credentials: Credentials
 ) -> "ClientAuthHandler":
     """Connect and authenticate, and return the handler that holds the connection. Raises as `connect`."""
     from bkctl.client.transport.auth import ClientAuthHandler
 
     token = await in_thread(login.begin, abandon=True)  # Kerberos may look up names and wait for a ticket
     handler = ClientAuthHandler()
-    await _connect(handler, target, keys)
+    await _connect(handler, target, credentials)
     try:
         await handler.authenticate(login, token)
     except BaseException:
@@ -133,17 +141,15 @@ async def _authenticate(
     return handler
 
 
-async def _connect(
-    protocol: asyncio.Protocol, target: "BookieTarget", keys: "ReloadingContext | None"
-) -> None:
+async def _connect(protocol: asyncio.Protocol, target: "BookieTarget", credentials: Credentials) -> None:
     from bkctl.client.transport.identity import IdentityHandler
 
-    address = target.address
+    address, keys, proxy = target.address, credentials.keys, credentials.proxy
     if target.identity is not None:
         protocol = IdentityHandler(protocol, target)
     if keys is None:
-        await resolver.connect(lambda: protocol, address.host, address.port)
+        await resolver.connect(lambda: protocol, address.host, address.port, proxy)
     else:
         from bkctl.client.transport.start_tls import connect_encrypted
 
-        await connect_encrypted(protocol, address, keys)
+        await connect_encrypted(protocol, address, keys, proxy)

@@ -6,7 +6,7 @@ from math import inf
 
 from bkctl.client.transport.append_queue import AppendQueue
 from bkctl.client.transport.channel import AddSink, BookieChannel
-from bkctl.client.transport.handshake import NO_CREDENTIALS, Credentials, process_credentials
+from bkctl.client.transport.handshake import NO_CREDENTIALS, Credentials
 from bkctl.client.transport.progress import SharedLink
 from bkctl.client.transport.silence import silence_limit_ms
 from bkctl.errors import ClientClosedError
@@ -39,7 +39,7 @@ class BookiePool:
         self._response_bytes_max = response_bytes_max
         self._connect_timeout_ms = connect_timeout_ms
         self._read_timeout_ms = read_timeout_ms
-        self.credentials = credentials if credentials is not NO_CREDENTIALS else process_credentials()
+        self.credentials = credentials.with_defaults()
         self._channels: dict[tuple[BookieId, bool, bool], BookieChannel] = {}
         self._closed = False
 

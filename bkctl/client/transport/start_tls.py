@@ -17,9 +17,11 @@ from bkctl.security.tls_stream import TlsStream
 from bkctl.types import Address
 
 
-async def connect_encrypted(protocol: asyncio.Protocol, address: Address, keys: ReloadingContext) -> None:
+async def connect_encrypted(
+    protocol: asyncio.Protocol, address: Address, keys: ReloadingContext, proxy: resolver.Proxy | None
+) -> None:
     """Connect `protocol` to a bookie over TLS; see `handshake.connect`."""
-    starting = await StartTls.open(address, keys, protocol)
+    starting = await StartTls.open(address, keys, proxy, protocol)
     try:
         await starting.encrypt()
     except BaseException:
@@ -42,11 +44,15 @@ class StartTls(asyncio.Protocol):
 
     @classmethod
     async def open(
-        cls, address: Address, keys: ReloadingContext, protocol: asyncio.Protocol | None = None
+        cls,
+        address: Address,
+        keys: ReloadingContext,
+        proxy: resolver.Proxy | None,
+        protocol: asyncio.Protocol | None = None,
     ) -> "StartTls":
         """Open the plaintext connection. Raises OSError if it fails."""
         starting = cls(address.host, keys, protocol)
-        await resolver.connect(lambda: starting, address.host, address.port)
+        await resolver.connect(lambda: starting, address.host, address.port, proxy)
         return starting
 
     async def encrypt(self) -> TlsStream:

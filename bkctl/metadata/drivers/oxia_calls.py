@@ -201,7 +201,9 @@ class OxiaCalls:
             if is_tls:
                 self._keys = self._keys or self._access.tls_keys()
             authority = address.removeprefix(_TLS_PREFIX)
-            self._channels[address] = OxiaChannel(authority, self._keys if is_tls else None)
+            self._channels[address] = OxiaChannel(
+                authority, self._keys if is_tls else None, self._access.proxy
+            )
         return await self._channels[address].get()
 
     def _renew_keys(self) -> bool:
@@ -239,6 +241,9 @@ class OxiaCalls:
             raise MetadataUnreachableError(f"the call to Oxia at {address} was abandoned") from None
 
     def _error(self, failure: Failure, address: str) -> BkctlError:
+        channel = self._channels.get(address)
+        if failure.code == "UNAVAILABLE" and channel is not None and channel.proxy_failure:
+            return MetadataUnreachableError(f"{address}: {channel.proxy_failure}")
         error = error_of(failure, address, self.namespace)
         if isinstance(error, MetadataAccessError):
             self._token_read_s = float("-inf")

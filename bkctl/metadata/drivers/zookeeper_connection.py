@@ -14,6 +14,7 @@ Source: kazoo's handlers/threading.py and protocol/connection.py; ConnectRespons
 
 import asyncio
 import logging
+import random
 import select
 import socket
 import ssl
@@ -25,9 +26,10 @@ from typing import Any, NamedTuple
 from kazoo.exceptions import ConnectionDropped
 from kazoo.handlers.threading import SequentialThreadingHandler
 
-from bkctl.errors import BookKeeperError, UnauthorizedAccessError
-from bkctl.runtime import connection_errors, resolver
-from bkctl.runtime.connection_errors import NameLookupError
+from bkctl.errors import BookKeeperError, ConnectionFault, UnauthorizedAccessError
+from bkctl.runtime import connection_errors, resolver, running_time
+from bkctl.runtime.connection_errors import NameLookupError, ProxyError
+from bkctl.security.faults import fault_of
 from bkctl.security.sasl import SaslClient
 from bkctl.security.zookeeper_access import OPEN, ZooKeeperAccess, describe_zookeeper_tls_error
 
@@ -37,6 +39,10 @@ log = logging.getLogger(__name__)
 # within that time. A starting server may accept it and never read, so the first attempt is short and later
 # attempts get the remainder.
 _CONNECT = _FIRST_ATTEMPT = 0.25
+# With many servers, such a fraction is too short for a distant client. An attempt therefore gets at least
+# this time for each of its round trips, up to half of the session timeout.
+_ROUND_TRIP_S = 0.25
+_SESSION_ROUND_TRIPS, _TLS_ROUND_TRIPS, _PROXY_ROUND_TRIPS = 2, 2, 3
 _PARTIAL_RESPONSE = 0.25  # fraction of the session timeout for which a server may stall within a response
 _LOOK_UP = 0.25  # fraction of the session timeout for which a slow lookup may delay other servers
 _REFRESH_S = 0.2  # the same limit for a name that has addresses from an earlier lookup
@@ -61,10 +67,13 @@ class Servers:
     """The server list that kazoo iterates: the (address, port) of every server in `configured` that resolves.
 
     Each iteration resolves the names again. A name whose lookup fails or is slow keeps its previous
-    addresses.
+    addresses. With `is_proxied`, nothing is looked up, and each name stands for its address.
     """
 
-    def __init__(self, configured: Iterable[tuple[str, int]], session_s: float) -> None:
+    def __init__(
+        self, configured: Iterable[tuple[str, int]], session_s: float, *, is_proxied: bool = False
+    ) -> None:
+        self._is_proxied = is_proxied
         self._configured = tuple(configured)
         self._wait_s = session_s * _LOOK_UP
         self._addresses: dict[str, tuple[str, ...]] = {}
@@ -81,7 +90,7 @@ class Servers:
         for host in hosts:
             if host in self._lookups and self._lookups[host].is_done:
                 self._collect(host, 0)
-            if resolver.is_address(host):
+            if self._is_proxied or resolver.is_address(host):
                 self._addresses[host] = (host,)
             else:
                 self._lookups[host] = resolver.start_resolving(host)
@@ -93,6 +102,12 @@ class Servers:
         self._count = max(len(found), 1)
         return iter(found)
 
+    def shuffled(self) -> list[tuple[str, str, int]]:
+        """Return the servers for one round of attempts, as kazoo's (host, address, port)."""
+        found = [(address, address, port) for address, port in self]
+        random.shuffle(found)
+        return found
+
     def name_of(self, address: str) -> str:
         """Return the configured host name that resolved to `address`."""
         return next((name for name, found in self._addresses.items() if address in found), address)
@@ -103,7 +118,7 @@ class Servers:
         return [
             self._failures.get(host) or str(NameLookupError(socket.EAI_AGAIN, host))
             for host, _ in self._configured
-            if host not in self._addresses and not resolver.is_address(host)
+            if host not in self._addresses and not (self._is_proxied or resolver.is_address(host))
         ]
 
     def _collect(self, host: str, timeout_s: float) -> None:
@@ -113,6 +128,17 @@ class Servers:
             self._failures[host] = str(error)
         else:
             del self._lookups[host]
+
+
+def _connect_through(proxy: resolver.Proxy, address: tuple[str, int], timeout_s: float) -> socket.socket:
+    """Connect on kazoo's thread, which must keep a session alive even if the client's event loop is busy."""
+
+    async def connect() -> socket.socket:
+        async with running_time.timeout(timeout_s):
+            return await proxy.open_socket(*address)
+
+    with asyncio.Runner(loop_factory=asyncio.SelectorEventLoop) as runner:
+        return runner.run(connect())
 
 
 def _peek(connection: socket.socket) -> bytes:
@@ -191,6 +217,8 @@ class LoopHandler(SequentialThreadingHandler):  # type: ignore[misc] # kazoo shi
         """Why the last reachable server did not grant a session."""
         self.unreachable: dict[str, str] = {}
         """The unreachable servers, each with its connection error."""
+        self.proxy_failure = ""
+        """Why the proxy itself has failed in the last attempt."""
         self.on_all_unusable: Callable[[], None] = lambda: None
         self.sasl_exchange: tuple[SaslClient, bytes] | None = None
         self.auth_error = ""
@@ -199,7 +227,7 @@ class LoopHandler(SequentialThreadingHandler):  # type: ignore[misc] # kazoo shi
         self._logged_error = ""  # the error that was logged last
         self._access = access
         self._server = ""  # the server of the current attempt
-        self._unusable: set[tuple[str, int]] = set()  # servers with a bad certificate or no ticket
+        self._unusable: set[tuple[str, int]] = set()  # servers with a bad certificate, no ticket or no proxy
         self._session_s = session_s
         self._attempts = 0  # attempts since a server last granted a session
         self._attempt_end_s: float | None = None  # the deadline of the current attempt
@@ -208,7 +236,7 @@ class LoopHandler(SequentialThreadingHandler):  # type: ignore[misc] # kazoo shi
 
     @property
     def all_unusable(self) -> bool:
-        """Whether retrying is futile, because every server has a bad certificate or no Kerberos ticket."""
+        """Whether retrying is futile, because every server has a bad certificate, no ticket or no proxy."""
         return len(self._unusable) >= len(self.servers)
 
     def start(self) -> None:
@@ -227,12 +255,17 @@ class LoopHandler(SequentialThreadingHandler):  # type: ignore[misc] # kazoo shi
         share_s = self._session_s / len(self.servers)
         part = _FIRST_ATTEMPT if self._attempts < len(self.servers) else 1 - _FIRST_ATTEMPT
         self._attempts += 1
-        self._attempt_end_s = time.monotonic() + share_s * part
+        self._attempt_end_s = time.monotonic() + max(share_s * part, self._attempt_s_min)
+        connect_s, proxy = max(share_s * _CONNECT, self._attempt_s_min), self._access.proxy
         try:
-            connection = super().create_connection(*arguments, **options | {"timeout": share_s * _CONNECT})
+            if proxy is None:
+                connection = super().create_connection(*arguments, **options | {"timeout": connect_s})
+            else:
+                connection = _connect_through(proxy, address, max(connect_s, share_s * part))
         except OSError as error:
-            self.unreachable[self._server] = connection_errors.reason(error, late="no connection")
+            self._record_unreachable(address, error)
             raise
+        self.proxy_failure = ""
         self.unreachable.pop(self._server, None)
         if self._access.context is None:
             return connection
@@ -241,6 +274,20 @@ class LoopHandler(SequentialThreadingHandler):  # type: ignore[misc] # kazoo shi
         except ssl.SSLCertVerificationError:
             self._give_up(address)
             raise
+
+    @property
+    def _attempt_s_min(self) -> float:
+        round_trips = _SESSION_ROUND_TRIPS
+        round_trips += 0 if self._access.context is None else _TLS_ROUND_TRIPS
+        round_trips += 0 if self._access.proxy is None else _PROXY_ROUND_TRIPS
+        return min(round_trips * _ROUND_TRIP_S, self._session_s / 2)
+
+    def _record_unreachable(self, address: tuple[str, int], error: OSError) -> None:
+        through = "" if self._access.proxy is None else f" through the proxy {self._access.proxy}"
+        self.unreachable[self._server] = why = connection_errors.reason(error, late=f"no connection{through}")
+        self.proxy_failure = why if fault_of(error) is ConnectionFault.PROXY else ""
+        if isinstance(error, ProxyError) and self.granted_ms is None:  # a proxy that has worked may return
+            self._give_up(address)
 
     def _begin_sasl(self, name: str, address: tuple[str, int]) -> None:
         """Prepare the first SASL message before connecting, because Kerberos may be slow. Raises OSError."""

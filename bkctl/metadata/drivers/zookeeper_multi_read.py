@@ -41,7 +41,11 @@ async def supports_multi_read(peer: Peer, access: ZooKeeperAccess, timeout_s: fl
         async with running_time.timeout(timeout_s):
             context = None if access.context is None else access.context()
             reader, writer = await resolver.open_stream(
-                peer.address, peer.port, ssl=context, server_hostname=None if context is None else peer.name
+                peer.address,
+                peer.port,
+                access.proxy,
+                ssl=context,
+                server_hostname=None if context is None else peer.name,
             )
             try:
                 writer.write(b"srvr")

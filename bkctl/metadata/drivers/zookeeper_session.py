@@ -207,6 +207,8 @@ class ZooKeeperSession(SessionTree):
     def _open_error(self, client: KazooClient, when: str) -> MetadataAccessError | MetadataUnreachableError:
         if client.handler.has_no_ticket:
             return MetadataAccessError(f"cannot authenticate with ZooKeeper at {client.handler.last_error}")
+        if failure := client.handler.proxy_failure:
+            return MetadataUnreachableError(f"cannot reach ZooKeeper at {self._hosts}: {failure}")
         return MetadataUnreachableError(
             f"no ZooKeeper server responded at {self._hosts}{when}{_reasons(client)}"
         )
@@ -324,7 +326,8 @@ class ZooKeeperSession(SessionTree):
             )
         except (ValueError, zk.KazooException) as exc:
             raise BadInputError(f"not a list of ZooKeeper servers: {self._hosts!r}: {exc}") from exc
-        client.hosts = handler.servers = Servers(client.hosts, session_s)
+        client.hosts = handler.servers = Servers(client.hosts, session_s, is_proxied=access.proxy is not None)
+        client._connection._expand_client_hosts = handler.servers.shuffled  # kazoo would look up each one
 
         def on_state(state: KazooState) -> None:  # on kazoo's thread
             client_id = client.client_id

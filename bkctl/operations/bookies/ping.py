@@ -150,7 +150,7 @@ async def _run_round(target: _Target, store: MetadataStore, pool: BookiePool, *,
     async def connect() -> None:
         nonlocal starting
         assert address is not None
-        starting = await _connect(address, keys)
+        starting = await _connect(address, keys, pool.credentials.proxy)
 
     async def tls() -> None:
         assert starting is not None
@@ -187,15 +187,17 @@ async def _run_round(target: _Target, store: MetadataStore, pool: BookiePool, *,
         target.last_round[step] = f"{took_ms:.2f} ms"
 
 
-async def _connect(address: Address, keys: "ReloadingContext | None") -> "StartTls | None":
+async def _connect(
+    address: Address, keys: "ReloadingContext | None", proxy: resolver.Proxy | None
+) -> "StartTls | None":
     """Open a new connection, and close it unless TLS follows. Raises BookieHandleNotAvailableError."""
     try:
         async with running_time.timeout(_TIMEOUT_MS / 1000):
             if keys:
                 from bkctl.client.transport.start_tls import StartTls
 
-                return await StartTls.open(address, keys)
-            _, writer = await resolver.open_stream(address.host, address.port)
+                return await StartTls.open(address, keys, proxy)
+            _, writer = await resolver.open_stream(address.host, address.port, proxy)
     except (OSError, TimeoutError) as error:
         reason = connection_errors.reason(
             error, address.host, late=connection_errors.within(_TIMEOUT_MS, "connection")

@@ -28,6 +28,7 @@ from bkctl.formats.service_info import ADMIN_GRPC, HTTP, BookieServiceInfo
 from bkctl.metadata.store import MetadataStore
 from bkctl.operations.bookies.common import measure_ms, registered_bookies
 from bkctl.runtime import connection_errors
+from bkctl.security.credentials import proxy_of
 from bkctl.types import Address, BookieId
 
 if TYPE_CHECKING:
@@ -158,17 +159,15 @@ async def _run_checks(
             result.live_ms = await measure_ms(lambda: require_response(channel))
         if store is None or not (probe.ready or probe.write):
             return
-        result.bookie_id = bookie_id = probe.bookie_id or await _find_by_address(store, address)
+        result.bookie_id = bookie_id = probe.bookie_id or await _find_by_address(store, address, probe)
         if probe.ready:
             await _check_ready(store, bookie_id, probe, result, deadline)
         if probe.write:
             result.write_ms = await _check_write(store, pool, bookie_id, timeout_ms)
 
 
-async def _find_by_address(store: MetadataStore, address: Address | None) -> BookieId:
+async def _find_by_address(store: MetadataStore, address: Address | None, probe: Probe) -> BookieId:
     """Return the bookie that is registered with `address`, or with its port on another local address."""
-    from bkctl.doctor.network import is_own_address
-
     assert address is not None
     local: list[BookieId] = []
     infos = await store.registration.service_infos(sorted(await registered_bookies(store)))
@@ -178,11 +177,18 @@ async def _find_by_address(store: MetadataStore, address: Address | None) -> Boo
         found = info.bookie_rpc_address
         if found == address:
             return bookie_id
-        if found is not None and found.port == address.port and is_own_address(found.host):
+        if found is not None and found.port == address.port and _is_local(found, probe):
             local.append(bookie_id)
-    if len(local) != 1 or not is_own_address(address.host):
+    if len(local) != 1 or not _is_local(address, probe):
         raise _NotReadyError("no bookie is registered with this address; if it has another one, name its id")
     return local[0]
+
+
+def _is_local(address: Address, probe: Probe) -> bool:
+    """Return whether an address belongs to the machine that connects to it, which may be a proxy."""
+    from bkctl.doctor.network import is_own_address
+
+    return is_own_address(address.host) if proxy_of(probe.access) is None else address.is_loopback
 
 
 async def require_response(channel: "BookieChannel") -> None:
@@ -266,8 +272,6 @@ def _prepare_serving_request(
     That function returns None for an older bookie, which does not report whether it serves. The imports
     happen here so that the caller can exclude their time from the deadline.
     """
-    from bkctl.doctor.network import is_own_address
-
     if info.address_of(HTTP) is not None:
         from bkctl.admin.http.client import HttpAdminClient
 
@@ -282,7 +286,7 @@ def _prepare_serving_request(
     admin, bookie = info.address_of(ADMIN_GRPC), info.bookie_rpc_address
     if admin is None:
         return None
-    if admin.is_loopback and bookie is not None and not is_own_address(bookie.host):
+    if admin.is_loopback and bookie is not None and not _is_local(bookie, probe):
         return None  # the service is reachable only on the bookie's own machine
     from bkctl.admin.endpoint import find_endpoint
     from bkctl.admin.rpc.client import AdminClient

@@ -9,7 +9,14 @@ import typer
 
 from bkctl.cli import quantities
 from bkctl.cli.confirm import preview
-from bkctl.cli.context import configure_client_security, metadata_store, metadata_uri, metadata_uri_to_change
+from bkctl.cli.context import (
+    configure_client_security,
+    metadata_store,
+    metadata_uri,
+    metadata_uri_to_change,
+    resolve_context,
+    use_proxy_of,
+)
 from bkctl.cli.event_loop import run
 from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.option_warnings import warn_ignored
@@ -18,8 +25,8 @@ from bkctl.cli.render import Column, emit
 from bkctl.cli.rows.options import has_row_options
 from bkctl.cli.shared.bookie_options import ConfFile, LocalBookie
 from bkctl.cli.traits import Traits
-from bkctl.config.contexts import Context
-from bkctl.errors import BadInputError, BookieStartError
+from bkctl.config.contexts import Context, context_at
+from bkctl.errors import BadInputError, BkctlError, BookieStartError
 from bkctl.operations.bookies.common import parse_bookie_id
 from bkctl.operations.bookies.control import resolve_own_bookie_id
 from bkctl.operations.bookies.probe import Probe, ProbeState, run_probe
@@ -125,7 +132,7 @@ def _resolve_target(
         loaded = LocalBookie(conf).load(without_metadata=True)
         uri = loaded.metadata_uri
         if write:  # the other checks work without TLS, even if it is required
-            configure_client_security(Context("", uri), loaded)
+            configure_client_security(Context("", uri, proxy_url=_route().proxy_url), loaded)
         try:
             own = resolve_own_bookie_id(loaded)
             if bookie_id in (None, own) and where is None and loaded.port:
@@ -145,7 +152,19 @@ def _resolve_target(
         uri = uri or metadata_uri()
     else:
         uri = ""
+        use_proxy_of(_route())
     return bookie_id, where, uri
+
+
+def _route() -> Context:
+    """Return the context whose proxy leads to the bookie. A probe of an address needs no cluster."""
+    options = global_options()
+    try:
+        return options.target or resolve_context(options)
+    except (BkctlError, OSError):
+        if options.context:
+            raise
+        return context_at("").with_proxy(options.proxy_url)
 
 
 def _own_address(settings: Any) -> Address:

@@ -4,7 +4,7 @@ import shlex
 from typing import TYPE_CHECKING
 
 from bkctl.cli.confirm import note
-from bkctl.cli.options import global_options
+from bkctl.cli.options import global_options, proxy_words
 from bkctl.errors import BkctlError
 from bkctl.runtime import running_time
 
@@ -57,4 +57,4 @@ def _recovery_command(namespace: str | None, stream: str) -> str:
         "--namespace": namespace,
     }
     words += [word for option, value in selection.items() if value for word in (option, str(value))]
-    return shlex.join([*words, *(["--"] if stream.startswith("-") else []), stream])
+    return shlex.join([*words, *proxy_words(), *(["--"] if stream.startswith("-") else []), stream])

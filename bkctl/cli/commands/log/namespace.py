@@ -1,7 +1,6 @@
 """Selects and opens the namespace of a `bkctl log` command."""
 
 import contextlib
-import os
 from collections.abc import AsyncIterator
 from typing import TYPE_CHECKING, Annotated
 
@@ -18,7 +17,7 @@ from bkctl.cli.context import (
 )
 from bkctl.cli.options import global_options
 from bkctl.cli.shared.undo_time import UNDO_TIME
-from bkctl.config.contexts import Context
+from bkctl.config.contexts import Context, context_at
 from bkctl.errors import BadInputError, NotFoundError, RefusedError
 
 if TYPE_CHECKING:
@@ -49,7 +48,7 @@ def _use_context_of(namespace_uri: str) -> None:
     """Use the client file of the context if that was named explicitly or shares a server with the URI."""
     from bkctl.formats import log_binding, service_uri
 
-    options, context = global_options(), Context("", "", client_conf=os.environ.get("BKCTL_CLIENT_CONF", ""))
+    options, context = global_options(), context_at("")
     servers = set(log_binding.parse_uri(namespace_uri).servers.split(","))
     is_protected = False
     try:
@@ -62,7 +61,7 @@ def _use_context_of(namespace_uri: str) -> None:
         if is_same or options.context or options.bookie_conf or (selected.name and not selected.is_default):
             context = selected
         is_protected = is_same and selected.read_only
-    configure_client_security(context)
+    configure_client_security(context.with_proxy(options.proxy_url))
     options.target = Context("", namespace_uri, is_protected)
 
 

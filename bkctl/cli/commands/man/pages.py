@@ -26,6 +26,7 @@ _MARKS = re.compile(r"`([^`]+)`|\*\*([^*]+)\*\*")
 _ENVIRONMENT = {
     "BKCTL_METADATA_URI": "The cluster's metadata store, if neither -u nor -C is given.",
     "BKCTL_CONTEXT": "The named cluster to use, if -u, -C and BKCTL_METADATA_URI are all absent.",
+    "BKCTL_PROXY_URL": "The SOCKS5 proxy, if neither --proxy-url nor the context names one.",
     "BKCTL_LEDGER_PASSWORD": "The password of ledgers, if --password-file is not given.",
     "BKCTL_REASON": "The reason that bkctl-events(1) shows for a change, if --reason is not given.",
     "BOOKIE_CONF": "The local bookie's configuration, which names the cluster if nothing else does.",

@@ -11,6 +11,7 @@ from typing import Annotated, BinaryIO
 import typer
 
 from bkctl.cli.app import single_command
+from bkctl.cli.context import extend_proxy_to_session
 from bkctl.cli.event_loop import is_in_shell, shared_loop
 from bkctl.cli.options import global_options
 from bkctl.cli.standard_input import script_on_stdin
@@ -64,6 +65,7 @@ def repl(
     if file is not None and commands:
         raise BadInputError("give either a file or --execute")
     reads_stdin = not commands and (file is None or str(file) == "-")
+    extend_proxy_to_session()
     session = Session(
         replace(global_options()),
         ShellCluster.resolve(global_options()),

@@ -110,7 +110,8 @@ class ShellCluster:
         if name is None:
             return self
         if context is not None and name == context.name:  # its settings may have changed
-            return replace(self, selection=replace(self._read(name), is_default=context.is_default))
+            changed = self._read(name).with_proxy(self.options.proxy_url)
+            return replace(self, selection=replace(changed, is_default=context.is_default))
         if context is None and self.options.context:
             return ShellCluster.resolve(self.options)
         is_first = command.path == _ADD and not had_current and self.previous is None
@@ -128,7 +129,7 @@ class ShellCluster:
         return replace(context, read_only=context.read_only or self.options.read_only, warnings=())
 
     def _options_with(self, name: str | None) -> GlobalOptions:
-        return replace(self.options, context=name, metadata_uri=None, bookie_conf=None)
+        return replace(self.options, context=name, metadata_uri=None, bookie_conf=None, proxy_url=None)
 
 
 def changes_contexts(command: ParsedCommand) -> bool:

@@ -78,7 +78,10 @@ async def _bookie_text(bookie_id: BookieId, address: Address | None) -> str:
 async def _ip_and_name(host: str) -> tuple[str | None, str]:
     """Resolve a host to its address and name. An address without a name serves as its own name."""
     from bkctl.runtime import resolver
+    from bkctl.security.credentials import proxy_of
 
+    if proxy_of() is not None:  # SOCKS5 does not report the result of a lookup
+        return host if resolver.is_address(host) else None, host
     try:
         ip = min(await resolver.resolve(host), key=lambda address: ":" in address)  # IPv4 first
     except OSError:

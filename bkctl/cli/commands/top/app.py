@@ -15,10 +15,10 @@ import typer
 from bkctl.cli import quantities
 from bkctl.cli.app import single_command
 from bkctl.cli.confirm import note
-from bkctl.cli.context import resolve_context
+from bkctl.cli.context import extend_proxy_to_session, resolve_context
 from bkctl.cli.event_loop import run, store_use_of, termination_signals
 from bkctl.cli.exit_codes import ExitCode
-from bkctl.cli.options import global_options
+from bkctl.cli.options import global_options, proxy_words
 from bkctl.cli.render import Column, emit
 from bkctl.cli.rows.options import warn_unused
 from bkctl.cli.standard_input import InputFile
@@ -318,6 +318,8 @@ async def _view(wishes: _Wishes) -> "TopApp":
     if feed.position is not None:
         return TopApp(feed, "recording", start=wishes.screen, preferences=preferences, ascii_only=ascii_only)
     context = resolve_context(global_options())
+    extend_proxy_to_session()
+    selection = ["-C", context.name] if context.name else ["-u", context.metadata_uri]
     return TopApp(
         feed,
         context.name or "cluster",
@@ -327,7 +329,7 @@ async def _view(wishes: _Wishes) -> "TopApp":
         why_no_entries="with --allow-remote, entries are not shown, because the page is unauthenticated",
         preferences=preferences,
         contexts=None if _in_browser() else ContextSwitch(context.name),
-        selection=shlex.join(["-C", context.name] if context.name else ["-u", context.metadata_uri]),
+        selection=shlex.join([*selection, *proxy_words()]),
         ascii_only=ascii_only,
     )
 

@@ -6,9 +6,9 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import NoReturn
 
-from bkctl.config.contexts import read_contexts
+from bkctl.config.contexts import PROXY_VARIABLE, read_contexts
 from bkctl.config.instances import known_cluster
-from bkctl.security.child_process import child_bkctl
+from bkctl.security.child_process import ChildProcess, child_bkctl
 from bkctl.tui.contexts import ContextChoice
 
 _CONNECT_TIMEOUT = "30s"
@@ -31,7 +31,7 @@ class ContextSwitch:
     async def try_out(self, name: str) -> str:
         """Connect to the metadata store of a context, with the credentials of that context."""
         words = ["--read-only", f"--context={name}", "cookie", "list", "--timeout", _CONNECT_TIMEOUT]
-        child = child_bkctl([*words, "--no-input"], None)
+        child = _child([*words, "--no-input"])
         process = await asyncio.create_subprocess_exec(
             *child.arguments,
             stdin=asyncio.subprocess.DEVNULL,
@@ -51,6 +51,14 @@ class ContextSwitch:
         return (message or f"exit code {process.returncode}") if process.returncode or is_other else ""
 
 
+def _child(words: Sequence[str]) -> ChildProcess:
+    """Return a process without credentials, but with the proxy for contexts that have none of their own."""
+    child = child_bkctl(words, None)
+    if PROXY_VARIABLE in os.environ:
+        child.environment[PROXY_VARIABLE] = os.environ[PROXY_VARIABLE]
+    return child
+
+
 def _is_enforced(name: str) -> bool:
     """Return whether `top` would reject the cluster that a reading command only warns about."""
     context = read_contexts().by_name.get(name)
@@ -63,5 +71,5 @@ def restart_with(name: str, options: Sequence[str]) -> NoReturn:
     Credentials are process-wide, and passwords, tickets and connections are cached. Only a new program image
     guarantees that none of them reaches the other cluster.
     """
-    child = child_bkctl(["top", f"--context={name}", *options], None)
+    child = _child(["top", f"--context={name}", *options])
     os.execve(child.arguments[0], child.arguments, child.environment)

@@ -52,7 +52,7 @@ class Subcommands:
             return CommandInfo()
         if path in _INTERACTIVE:
             raise BadInputError(f"'{name}' needs a terminal of its own")
-        if selecting := parsed.cluster_options:
+        if selecting := parsed.cluster_options.keys() | (parsed.options & {"--proxy-url"}):
             raise RefusedError(
                 f"{min(selecting)} would send these credentials to another cluster; c switches the context"
             )

@@ -6,8 +6,8 @@ from unittest.mock import Mock, patch
 import pytest
 
 from bkctl.admin.rpc import lazy_listener
-from bkctl.admin.sockets import RelayProtocol
 from bkctl.errors import BookieStartError
+from bkctl.runtime.relay import RelayProtocol
 from tests.unit.admin.harness import admin_address, administered_bookie, client_of
 
 
