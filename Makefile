@@ -25,7 +25,7 @@ export PIP_CACHE_DIR ?= $(CURDIR)/.cache/pip
 unexport PYTHONDONTWRITEBYTECODE # so that modules are compiled once, not in every worker and subprocess
 unexport OXIA # so that only the targets that pass it on start a real Oxia
 
-TOOL_TARGETS := chromium compiler iproute2 kerberos maven shells tmux validators zookeeper
+TOOL_TARGETS := chromium compiler iproute2 kerberos maven shells ssh tmux validators zookeeper
 .PHONY: FORCE $(TOOL_TARGETS) $(shell sed -n 's/^\([a-z][a-z0-9-]*\):.*/\1/p' Makefile)
 .DELETE_ON_ERROR:
 .NOTPARALLEL: # so that a missing compiler is installed before `native` runs

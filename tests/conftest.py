@@ -22,6 +22,7 @@ from bkctl.storage.rocksdb import process as index_process
 from tests.support.ci_selection import CiSelection
 from tests.support.index_process_pool import IndexProcessPool
 from tests.support.name_server import name_server  # noqa: F401 # a fixture
+from tests.support.socks_proxy import proxy  # noqa: F401 # a fixture
 from tests.support.tiers import Tier, declared_tier_of
 from tests.support.virtual_time import InstantLoop
 from tests.support.zookeeper_server import ZooKeeperServer

@@ -2,10 +2,13 @@
 
 import argparse
 import os
+import re
 import shutil
 import subprocess
 import sys
+import tempfile
 from collections.abc import Iterable, Sequence
+from pathlib import Path
 
 from tools.prerequisites import NEEDS, Prerequisite
 
@@ -17,6 +20,10 @@ def provide(needed: Iterable[Prerequisite]) -> list[Prerequisite]:
     if packages and os.geteuid() == 0 and shutil.which("apt-get"):
         _install_from_debian(packages)
         missing = _missing(missing)
+    if any(each.unpacked for each in missing) and os.geteuid() == 0 and shutil.which("apt-get"):
+        for package in filter(None, (each.unpacked for each in missing)):
+            _unpack_from_debian(package)
+        missing = _missing(missing)
     if all(each.pip for each in missing):  # a Python package may need the other tools for its build
         for each in missing:
             subprocess.run(["tools/install-python.sh", sys.prefix, *each.pip], check=False)
@@ -26,7 +33,7 @@ def provide(needed: Iterable[Prerequisite]) -> list[Prerequisite]:
 def describe(missing: Sequence[Prerequisite]) -> str:
     """Name everything that is missing in one line, with the command that installs the Debian packages."""
     text = f"missing: {', '.join(each.name for each in missing)}"
-    if packages := _debian_packages(missing):
+    if packages := _debian_packages(missing) + [each.unpacked for each in missing if each.unpacked]:
         text += f"; on Debian, run as root: apt-get install {' '.join(packages)}"
     return text
 
@@ -46,6 +53,25 @@ def _install_from_debian(packages: Sequence[str]) -> None:
         subprocess.run(
             ["apt-get", "-qq", *arguments], env=environment, stdout=subprocess.DEVNULL, check=False
         )
+
+
+def _unpack_from_debian(package: str) -> None:
+    """Extract a package without running its scripts, and install only the libraries that it needs."""
+    print(f"unpacking from Debian: {package}", file=sys.stderr)
+    with tempfile.TemporaryDirectory() as directory:
+        for arguments in (["update"], ["download", package]):
+            subprocess.run(["apt-get", "-qq", *arguments], cwd=directory, check=False)
+        for archive in Path(directory).glob("*.deb"):
+            needs = subprocess.check_output(["dpkg-deb", "--field", archive, "Depends"], text=True)
+            libraries = re.findall(r"(?:^|, )(lib[\w.+-]+)", needs)
+            if absent := [each for each in libraries if not _is_installed(each)]:
+                _install_from_debian(absent)
+            Path(".cache").mkdir(exist_ok=True)
+            subprocess.run(["dpkg-deb", "--extract", archive, f".cache/{package}"], check=False)
+
+
+def _is_installed(package: str) -> bool:
+    return b"ok installed" in subprocess.run(["dpkg-query", "--status", package], capture_output=True).stdout
 
 
 def main() -> None:

@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from tests.support.jdk import jdk_of_at_least
+from tests.support.ssh import find_sshd
 from tests.upgrade import PREVIOUS_RELEASE
 
 
@@ -19,13 +20,15 @@ class Prerequisite:
     """A tool or a property of the machine.
 
     `debian` has the packages that provide it, and `pip` the arguments of `pip install`. Without either, only
-    the user can provide it.
+    the user can provide it. The files of the Debian package `unpacked` go to .cache/PACKAGE, which is for
+    servers that an installation would start.
     """
 
     name: str
     is_present: Callable[[], object]
     debian: tuple[str, ...] = ()
     pip: tuple[str, ...] = ()
+    unpacked: str = ""
 
 
 def _program(name: str, *packages: str) -> Prerequisite:
@@ -86,9 +89,15 @@ _KERBEROS = [
     Prerequisite("gssapi", _succeeds(sys.executable, "-c", "import gssapi"), pip=("gssapi",)),
 ]
 _IP = _program("ip", "iproute2")
+_SSH = [
+    _IP,
+    _NAMESPACES,
+    _program("ssh", "openssh-client"),
+    Prerequisite("sshd", find_sshd, unpacked="openssh-server"),
+]
 _MAVEN = [_jdk(17, "default-jdk-headless"), _program("mvn", "maven")]
-_SYSTEM = [*_COMPILER, *_ZOOKEEPER, *_SHELLS, *map(_program, ("git", "openssl", "tmux"))]
-_LONG = [*_SYSTEM, *_VALIDATORS, _IP, _program("chromium")]
+_SYSTEM = [*_COMPILER, *_ZOOKEEPER, *_SHELLS, *_SSH, *map(_program, ("git", "openssl", "tmux"))]
+_LONG = [*_SYSTEM, *_VALIDATORS, _program("chromium")]
 _INTEROP = [*_MAVEN, *_KERBEROS, _IP, _program("openssl")]
 _PULSAR_5 = [*_MAVEN, _jdk(21)]
 
@@ -156,6 +165,7 @@ NEEDS: dict[str, list[Prerequisite]] = {
     "kerberos": _KERBEROS,
     "maven": _MAVEN,
     "shells": _SHELLS,
+    "ssh": _SSH,
     "tmux": [_program("tmux")],
     "validators": _VALIDATORS,
     "zookeeper": _ZOOKEEPER,

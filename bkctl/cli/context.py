@@ -155,6 +155,8 @@ def use_proxy_of(context: Context) -> None:
     is_variable = context.proxy_url == os.environ.get(PROXY_VARIABLE)
     origin = PROXY_VARIABLE if is_variable else f"the proxy_url of the context '{context.label}'"
     set_process_proxy(parse_proxy(context.proxy_url, origin))
+    if context.proxy_url and (running := click.get_current_context(silent=True)) is not None:
+        running.find_root().call_on_close(lambda: set_process_proxy(None))
 
 
 @contextlib.contextmanager

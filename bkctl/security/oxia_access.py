@@ -42,7 +42,7 @@ class OxiaAccess:
     def identity(self) -> tuple[object, ...]:
         """What must be equal for two users to share a session. Subclasses of the settings add nothing."""
         settings = (getattr(self.settings, each.name) for each in fields(AccessSettings))
-        return self.tls, self.token_source, *settings
+        return self.tls, self.token_source, self.proxy, *settings
 
     def token(self) -> str:
         """Return the bearer token, or "" if there is none."""

@@ -33,6 +33,7 @@ from tests.integration.every_command import (
 )
 from tests.support.command_line import CommandLine, has_begun, interrupted
 from tests.support.polling import eventually
+from tests.support.socks_proxy import SocksServer, direct_hosts
 
 SHAPES = json.loads((Path(__file__).parents[1] / "golden/data/command_shapes.json").read_text())
 LEAVES = [" ".join(node.path) for node in nodes() if not isinstance(node.command, click.Group)]
@@ -174,6 +175,22 @@ def test_a_store_that_cannot_be_reached_is_reported_in_one_line(
     assert "Traceback" not in err
     if command not in VERDICTS_WITHOUT_STORE:
         assert len([line for line in err.splitlines() if line.startswith("bkctl: ")]) == 1, err
+
+
+@pytest.mark.parametrize("command", [name for name in COMMAND_LINES if name not in LOCAL])
+def test_no_connection_and_no_lookup_bypasses_the_proxy(made: Samples, command: str) -> None:
+    """The second run names a ZooKeeper, and must stop at the proxy, which then requires a password."""
+    words = made.command_line(command)
+    with SocksServer() as proxy, direct_hosts() as direct:
+        code, _, err = run([*words, "--proxy-url", proxy.url])
+        assert code in VERDICTS or command == "log create", err  # an earlier test has created its stream
+        assert proxy.targets or command not in ("ledger read", "gc status", "health", "bookie ping")
+        proxy.login = b"user", b"password"
+        if command != "cluster wait-healthy":  # it would wait for the store
+            code, out, err = run([*words[:-1], "zk://zk.cluster.test:2181/ledgers", "--proxy-url", proxy.url])
+            assert code == ExitCode.UNREACHABLE, err
+            assert f"the proxy {proxy.url} requires authentication" in " ".join((out + err).split())
+    assert direct == set()
 
 
 @OWN_WORKER

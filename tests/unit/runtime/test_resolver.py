@@ -178,3 +178,21 @@ def test_no_other_module_looks_up_names():
         if names := LOOKUPS & (used | imported & (called | bases)):
             found[str(path.relative_to(package))] = names
     assert found == GIVEN_ADDRESSES
+
+
+def test_every_outgoing_connection_is_given_the_proxy():
+    package = Path(resolver.__file__).parents[1]
+    connecting = ("resolver.connect", "resolver.open_stream", "resolver.open_socket")
+    direct = {
+        str(path.relative_to(package))
+        for path in package.rglob("*.py")
+        if any(map((text := path.read_text()).__contains__, connecting))
+        for node in ast.walk(ast.parse(text))
+        if isinstance(node, ast.Call)
+        and any(ast.unparse(each) in connecting for each in (node.func, *node.args))
+        and not any(ast.unparse(each).endswith("proxy") for each in node.args)
+    }
+    assert direct == {
+        "admin/rpc/lazy_listener.py",
+        "runtime/socks.py",
+    }  # to its own process, and to the proxy

@@ -263,6 +263,7 @@ def _shown(wishes: _Wishes) -> int:
             os.environ.pop(name, None)
     options, started = global_options(), time.monotonic()
     options.rejects_other_cluster = True
+    extend_proxy_to_session()
     with store_use_of(options):
         view = asyncio.run(_show(wishes))
     if view.next_context is not None:
@@ -318,7 +319,6 @@ async def _view(wishes: _Wishes) -> "TopApp":
     if feed.position is not None:
         return TopApp(feed, "recording", start=wishes.screen, preferences=preferences, ascii_only=ascii_only)
     context = resolve_context(global_options())
-    extend_proxy_to_session()
     selection = ["-C", context.name] if context.name else ["-u", context.metadata_uri]
     return TopApp(
         feed,
