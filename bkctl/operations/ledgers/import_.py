@@ -14,16 +14,18 @@ Invariants:
 
 import asyncio
 import hashlib
-from collections.abc import Iterator
+from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import AsyncExitStack, contextmanager, nullcontext, suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, BinaryIO, Literal
 
+from bkctl.client.reachability import probe_bookies
 from bkctl.client.reader import FIRST_ENTRY_ID
 from bkctl.client.replication import Replication, RequestedReplication
 from bkctl.client.writer import LedgerWriter
 from bkctl.errors import (
     BkctlError,
+    BookiesUnreachableError,
     ConflictError,
     CorruptDataError,
     LedgerFencedError,
@@ -34,15 +36,18 @@ from bkctl.errors import (
 )
 from bkctl.formats import ledger_metadata
 from bkctl.formats.ledger_identity import IMPORTING_KEY
+from bkctl.metadata.api import ITEMS_AT_ONCE
 from bkctl.metadata.import_progress import ImportProgress
 from bkctl.operations.files import FilePath
 from bkctl.operations.ledgers.appender import EntryAppender
 from bkctl.operations.ledgers.archive import ArchivedLedger, read_archive
+from bkctl.operations.ledgers.archive_feed import LedgerFeed, read_feeds
 from bkctl.operations.ledgers.create import attach_writer, check_placement
 from bkctl.operations.ledgers.discard import discard_ledger
 from bkctl.operations.metadata.recording import without_undo
 from bkctl.operations.progress import ProgressCallback, notify, report_step, warn
 from bkctl.runtime.batches import batched
+from bkctl.runtime.tasks import ConcurrentMap, supervised
 from bkctl.runtime.text import count_of
 from bkctl.runtime.threads import in_thread
 from bkctl.types import DigestType, LedgerId, LedgerMetadata, MetadataState, Segment, Versioned
@@ -55,6 +60,7 @@ ImportState = Literal["imported", "there already", "failed", "can be imported"]
 QuorumSizes = tuple[int | None, int | None, int | None]  # E, Qw and Qa; None keeps the archived value
 
 _REWRITES_AT_ONCE = 2_000  # bookies compare each with the stored entry, so a full pipeline could time out
+_BYTES_AT_ONCE = 32 << 20  # of the ledgers that are imported concurrently, unless there are only two
 _SHORT_DIGITS = 16  # of a marker that names a node, because the size of a listing is limited
 
 
@@ -119,34 +125,18 @@ async def import_ledgers(
     new_ids: bool,
 ) -> LedgerImportResult:
     """Import each ledger of the archive, and continue after a ledger that fails."""
-    outcomes: list[ImportedLedger] = []
-    target: _LedgerImport | None = None
-    records: ImportProgress | None = None
     async with AsyncExitStack() as stack:
         stack.enter_context(without_undo(client.metadata))
         update = stack.enter_context(report_step(progress, "ledgers", None))
-        archive = read_archive(source)
-        try:
-            # A pipe may block, and the event loop must keep handling the bookies' responses.
-            while (step := await in_thread(next, archive, None)) is not None:
-                found, payloads = step
-                if records is None:
-                    records = _progress_of(client, found)
-                    stack.push_async_callback(_unlock, client, records)
-                    await records.lock(lambda: notify(progress, "waiting for another import of this archive"))
-                if not payloads:
-                    target = _LedgerImport(client, found, sizes, progress, records if new_ids else None)
-                assert target is not None, "an archive begins a ledger with its metadata"
-                await target.take(payloads, is_last=found.complete)
-                update(len(outcomes), f"ledger {found.ledger_id}: {count_of(found.next_entry_id, 'entry')}")
-                if found.complete:
-                    outcomes.append(target.outcome())
-        except BaseException:
-            if target is not None:
-                await target.abandon()
-            raise
-        result = LedgerImportResult(tuple(outcomes))
-        if new_ids and records is not None and not result.errors:
+        feeds = read_feeds(read_archive(source))
+        if (first := await anext(feeds, None)) is None:
+            return LedgerImportResult(())
+        records = _progress_of(client, first.source)
+        stack.push_async_callback(_unlock, client, records)
+        await records.lock(lambda: notify(progress, "waiting for another import of this archive"))
+        shared = _Shared(client, sizes, progress, records if new_ids else None)
+        result = await _ArchiveImport(shared, update).run(first, feeds)
+        if new_ids and not result.errors:
             try:
                 await records.finish()
             except MetadataStoreError as error:  # the caller must still learn the new ids
@@ -174,40 +164,116 @@ async def check_import(
     new_ids: bool,
 ) -> LedgerImportResult:
     """Verify the archive, and report which of its ledgers could not be imported now."""
-    outcomes = []
-    records: ImportProgress | None = None
-    complete = (found for found, _ in read_archive(source) if found.complete)
-    while (found := await in_thread(next, complete, None)) is not None:
-        if new_ids and records is None:
-            records = _progress_of(client, found)
+    shared = _Shared(client, sizes, progress, None)
+
+    async def read_ledgers() -> AsyncIterator[ArchivedLedger]:
+        complete = (found for found, _ in read_archive(source) if found.complete)
+        while (found := await in_thread(next, complete, None)) is not None:
+            if new_ids and shared.records is None:
+                shared.records = _progress_of(client, found)
+            yield found
+
+    async def check(found: ArchivedLedger) -> ImportedLedger:
         try:
-            await _LedgerImport(client, found, sizes, progress, records).check()
+            await _LedgerImport(shared, found).check()
         except BkctlError as error:
-            outcomes.append(_outcome(found, None, "failed", error))
-        else:
-            outcomes.append(_outcome(found, None, "can be imported"))
-    return LedgerImportResult(tuple(outcomes))
+            return _outcome(found, None, "failed", error)
+        return _outcome(found, None, "can be imported")
+
+    async with ConcurrentMap(check, read_ledgers(), ITEMS_AT_ONCE) as outcomes:
+        return LedgerImportResult(tuple([each async for each in outcomes]))
+
+
+@dataclass(slots=True)
+class _Shared:
+    """The options and the state that the ledgers of one import share.
+
+    With `records`, each ledger gets a new id, and otherwise it keeps the archived one.
+    """
+
+    client: "BookKeeper"
+    sizes: QuorumSizes
+    progress: ProgressCallback | None
+    records: ImportProgress | None
+    _marked: dict[bytes, LedgerId] | None = None
+    _scanning: asyncio.Lock = field(default_factory=asyncio.Lock)
+
+    async def find_marked(self, marker: bytes) -> LedgerId | None:
+        """Return the newest ledger that an earlier import has left with a marker. Calls share a scan."""
+        async with self._scanning:
+            if self._marked is None:
+                self._marked = {
+                    there.custom_metadata[IMPORTING_KEY]: ledger_id
+                    async for group in self.client.metadata.ledgers.scan(lambda _stray: None)
+                    for ledger_id, there in group
+                    if isinstance(there, LedgerMetadata) and IMPORTING_KEY in there.custom_metadata
+                }
+            return self._marked.get(marker)
+
+
+class _ArchiveImport:
+    """Imports the ledgers of an archive concurrently. `update` receives their number and a description."""
+
+    def __init__(self, shared: _Shared, update: Callable[[int, str], object]) -> None:
+        self._shared = shared
+        self._update = update
+        self._outcomes: dict[int, ImportedLedger] = {}  # by position in the archive
+        self._running: dict[LedgerFeed, asyncio.Event] = {}  # each event is set at the end of its import
+        self._unreachable: BkctlError | None = None
+        self._is_probing = False
+
+    async def run(self, first: LedgerFeed, others: AsyncIterator[LedgerFeed]) -> LedgerImportResult:
+        await self._import(first)  # alone, because all others would race to create the same parent nodes
+        imports = ConcurrentMap(self._import, others, self._at_once, ordered=False, finish_started=True)
+        async with imports:
+            async for _ in imports:
+                pass
+        return LedgerImportResult(tuple(self._outcomes[number] for number in sorted(self._outcomes)))
+
+    def _at_once(self) -> int:
+        return ITEMS_AT_ONCE if sum(feed.read_bytes for feed in self._running) < _BYTES_AT_ONCE else 2
+
+    async def _import(self, feed: LedgerFeed) -> None:
+        ledger_id, target = feed.source.ledger_id, _LedgerImport(self._shared, feed.source)
+        target.error = self._unreachable
+        duplicates = [end for other, end in self._running.items() if other.source.ledger_id == ledger_id]
+        self._running[feed] = asyncio.Event()
+        try:
+            for end in duplicates:
+                await end.wait()
+            async with supervised(feed.read):
+                async for found, payloads in feed.steps():
+                    await target.take(payloads, is_last=found.complete)
+                    entries = count_of(found.next_entry_id, "entry")
+                    self._update(len(self._outcomes), f"ledger {ledger_id}: {entries}")
+                await feed.is_read.wait()
+        except BaseException:
+            await target.abandon()
+            raise
+        finally:
+            self._running.pop(feed).set()
+        self._outcomes[feed.number] = target.outcome()
+        if isinstance(target.error, NotEnoughBookiesError) and not (self._is_probing or self._unreachable):
+            await self._probe()
+
+    async def _probe(self) -> None:
+        """Fail the remaining ledgers at once if no bookie is reachable, because each would stall too."""
+        self._is_probing = True
+        with suppress(MetadataStoreError):
+            if unreachable := await probe_bookies(self._shared.client):
+                self._unreachable = BookiesUnreachableError(str(unreachable))
+        self._is_probing = False
 
 
 class _LedgerImport:
-    """Imports one ledger. After an `error`, its remaining entries are skipped.
+    """Imports one ledger. After an `error`, its remaining entries are skipped."""
 
-    With `records`, the ledger gets a new id, and otherwise it keeps the archived one.
-    """
-
-    def __init__(
-        self,
-        client: "BookKeeper",
-        source: ArchivedLedger,
-        sizes: QuorumSizes,
-        progress: ProgressCallback | None,
-        records: ImportProgress | None,
-    ) -> None:
-        self._client = client
+    def __init__(self, shared: _Shared, source: ArchivedLedger) -> None:
+        self._shared = shared
+        self._client = shared.client
         self._source = source
-        self._sizes = sizes
-        self._progress = progress
-        self._records = records
+        self._progress = shared.progress
+        self._records = records = shared.records
         self._kept_id = source.ledger_id if records is None else None
         self._digest = self._marker = (
             hashlib.sha256(ledger_metadata.encode(source.metadata)).hexdigest().encode()
@@ -238,7 +304,7 @@ class _LedgerImport:
     def _replication(self) -> RequestedReplication:
         metadata = self._source.metadata
         archived = Replication(metadata.ensemble_size, metadata.write_quorum_size, metadata.ack_quorum_size)
-        return RequestedReplication(*self._sizes, archived)
+        return RequestedReplication(*self._shared.sizes, archived)
 
     async def take(self, payloads: list[bytes], *, is_last: bool) -> None:
         if self.error or self._state:
@@ -328,15 +394,8 @@ class _LedgerImport:
             return None
         if record.ledger_id is not None:
             return record.ledger_id
-        newest = None  # the attempt has ended during the creation, so only the marker identifies its ledger
-        async for group in self._client.metadata.ledgers.scan(lambda _stray: None):
-            for ledger_id, there in group:
-                if (
-                    isinstance(there, LedgerMetadata)
-                    and there.custom_metadata.get(IMPORTING_KEY) == self._marker
-                ):
-                    newest = ledger_id
-        return newest
+        # The attempt has ended during the creation, so only the marker identifies its ledger.
+        return await self._shared.find_marked(self._marker)
 
     # -- writing -----------------------------------------------------------------------------------
 
