@@ -185,7 +185,9 @@ class LedgerWriter:
         self._explicit_lac = ExplicitLac(self._adds, digester, pool, self._actions, lac_interval_ms)
         self._published = -1  # the highest explicit LAC that an ack quorum has stored
         self._is_sealed = False  # whether `close` accepts no more adds
-        self._ending = Ending(f"the writer of ledger {ledger_id}", settings.add_timeout_ms / 1000)
+        self._ending = Ending(
+            f"the writer of ledger {ledger_id}", settings.add_timeout_ms / 1000, self._is_progressing
+        )
         self._client: object = None  # keeps a dropped client open
         self._unwatch: Callable[[], object] = lambda: None
 
@@ -194,6 +196,13 @@ class LedgerWriter:
         handle = twin(self)
         self._client, self._unwatch = client, when_dropped(handle, self._dropped)
         return handle
+
+    def _is_progressing(self) -> bool:
+        return self._monitor.stalls.is_progressing()
+
+    def _end_if_stalled(self) -> None:
+        """Fail the adds if ensemble changes keep leading to no acknowledgement; see `write.stalls`."""
+        self._monitor.stalls.is_limited = True
 
     @property
     def metadata(self) -> LedgerMetadata:
@@ -634,6 +643,7 @@ class LedgerWriter:
             MetadataUnreachableError: The metadata store was unavailable for `open_timeout_ms`. If this client
                 is still running when the store returns, it closes the ledger then.
             MetadataStoreError: The ledger could not be closed. It stays open until it is recovered.
+            NotEnoughBookiesError: All replacements of failed bookies have failed too, for a minute.
             BkctlError: An add that was still pending has failed. The ledger is closed without it.
         """
         is_repeated, awaited = self._ending.done, self._start_close()
@@ -646,6 +656,7 @@ class LedgerWriter:
     def _start_close(self) -> int:
         """Start closing the ledger, and return the last entry whose failure the caller must report."""
         awaited = -1 if self.closed else self._last_awaited
+        self._end_if_stalled()
         self._ending.start(self._leave, finish=partial(self._close_ledger, awaited))
         return awaited
 
@@ -683,14 +694,19 @@ class LedgerWriter:
             raise error
 
     async def _await_replicas(self) -> None:
-        """Wait up to `close_linger_ms` for the bookies beyond the ack quorum.
+        """Wait up to `close_linger_ms` for the bookies beyond the ack quorum, and longer for a narrow link.
 
         A program often exits after a close, and then no client is left to send them the missing entries.
         """
         linger_s = self._settings.close_linger_ms / 1000
         clock = running_time.Clock(running_time.step_of(linger_s))
-        deadline_s = clock.read(self._loop.time()) + linger_s
-        while self._adds.lacking and clock.read(self._loop.time()) < deadline_s:
+        started_s = clock.read(self._loop.time())
+        deadline_s = started_s + linger_s
+        while self._adds.lacking:
+            if clock.read(self._loop.time()) >= deadline_s:
+                if not (linger_s and self._monitor.stalls.waits_for_link(started_s, linger_s)):
+                    return
+                deadline_s += linger_s
             await asyncio.sleep(POLL_MS / 1000)
 
     async def _leave(self) -> None:
@@ -714,6 +730,7 @@ class LedgerWriter:
             self._abandon()
 
         if not self._ending.started:
+            self._end_if_stalled()
             self._actions.start(end(), expected=(BkctlError,))
 
     async def abort(self) -> None:
@@ -736,7 +753,7 @@ class LedgerWriter:
         await self._actions.cancel()
 
     async def close_soon(self) -> None:
-        """Close the ledger, or `abort` if that takes longer than `add_timeout_ms`.
+        """Close the ledger, or `abort` if that makes no progress for `add_timeout_ms`.
 
         This is for callers that were interrupted and cannot wait for the metadata store or a bookie. The
         errors are those of `close`.

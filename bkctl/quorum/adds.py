@@ -416,6 +416,18 @@ class LedgerAdds(AddPipeline):
             )
         return []
 
+    def stalled(self, seconds: float) -> list[Action]:
+        """End the writer because its ensemble changes have not led to an acknowledgement for so long."""
+        if self.state in ACCEPTING_ADDS:
+            return self._give_up(NotEnoughBookiesError(self.describe_stall(seconds)))
+        return []
+
+    def describe_stall(self, seconds: float) -> str:
+        return (
+            f"ledger {self.ledger_id}: no entry was stored for {seconds:.0f} s, because the replacements of"
+            f" failed bookies fail too; {self._last_failure}"
+        )
+
     def abandon(self, error: BkctlError) -> list[Action]:
         """Fail the pending adds and end the writer without changing the metadata."""
         if self.state in ACCEPTING_ADDS:

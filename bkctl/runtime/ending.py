@@ -39,7 +39,8 @@ class Ending:
     An end has two parts:
 
     1. The optional `finish` is the orderly part, such as storing the pending entries. It has no time limit
-       while a caller waits for it. Without a caller, or after `hurry`, it has `limit_s`.
+       while a caller waits for it. Without a caller, or after `hurry`, it has `limit_s`, and then as long as
+       `is_progressing` returns true.
     2. The `steps` always follow, in order, whatever became of the earlier ones. Each has `limit_s`, and its
        errors are logged. A step must be repeatable, because it starts again if a shutdown cancels it.
 
@@ -49,7 +50,10 @@ class Ending:
         error: The error of `finish`, or `ClientClosedError` if it was cut short.
     """
 
-    def __init__(self, name: str, limit_s: float | None) -> None:
+    def __init__(
+        self, name: str, limit_s: float | None, is_progressing: Callable[[], bool] | None = None
+    ) -> None:
+        self._is_progressing = is_progressing
         self.error: Exception | None = None
         self._name = name
         self._pid = os.getpid()
@@ -159,8 +163,17 @@ class Ending:
         if limit_s != self._timer_s:
             if self._timer is not None:
                 self._timer.cancel()
-            self._timer = None if limit_s is None else running_time.Timer(limit_s, self._expire)
+            self._timer = (
+                None
+                if limit_s is None
+                else running_time.Timer(limit_s, self._expire, extend=self._may_continue)
+            )
             self._timer_s = limit_s
+
+    def _may_continue(self) -> bool:
+        if not self._is_finishing or self._has_expired or asyncio.get_running_loop() in _rushed_loops:
+            return False
+        return self._is_progressing is not None and self._is_progressing()
 
     def _expire(self) -> None:
         if self._work is not None:

@@ -80,6 +80,7 @@ class RecordSender:
         self.on_stop: Callable[[], object] | None = None
         self.is_finishing = self.is_finished = False
         self._ends_stream = False
+        self._ends_if_stalled = options.max_outage_ms > 0  # a stall is an outage too
         self.continuation = Continuation(self.name, options.max_outage_ms / 1000, self.stop)
         ledgers.continuation = self.continuation
         self._needs_recovery = False  # from a tolerated failure until its log segment is completed
@@ -105,6 +106,16 @@ class RecordSender:
         """Wait until more records are stored or visible, or the sender stops."""
         self._progress.clear()
         await self._progress.wait()
+
+    def is_progressing(self) -> bool:
+        """Return whether a backlog of records is being stored."""
+        return self._ledger is not None and self._ledger._is_progressing()
+
+    def end_if_stalled(self) -> None:
+        """Treat it as a failure if the ledger's ensemble changes keep leading to no acknowledgement."""
+        self._ends_if_stalled = True
+        if self._ledger is not None:
+            self._ledger._end_if_stalled()
 
     # -- sending -------------------------------------------------------------------------------------
 
@@ -287,6 +298,8 @@ class RecordSender:
     async def _begin(self, first_txid: int) -> None:
         segment, self._ledger = await self._ledgers.begin(first_txid, self._first_number)
         self.state.begin(segment, now_ms())
+        if self._ends_if_stalled:
+            self.end_if_stalled()
 
     async def _roll_when_bookies_return(self) -> None:
         await self._ledgers.wait_for_more_bookies()
@@ -348,6 +361,7 @@ class RecordSender:
         """Store the buffered records, complete the log segment, and then stop. Only the first call counts."""
         if not self.is_finishing and self.error is None:
             self.is_finishing, self._ends_stream = True, ends_stream
+            self.end_if_stalled()
             self._progress.set()
             self._flush_buffer()
 

@@ -37,7 +37,7 @@ class WriterLifetime:
     ) -> None:
         limit_s = settings.add_timeout_ms / 1000
         self.sender = sender
-        self.ending = Ending(f"the writer of stream {sender.name}", limit_s)
+        self.ending = Ending(f"the writer of stream {sender.name}", limit_s, sender.is_progressing)
         self.ended = asyncio.Event()  # unlike `ending.wait`, waiting for this does not lift the time limit
         self._ledgers = ledgers
         self._lock = lock

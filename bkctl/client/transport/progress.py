@@ -6,7 +6,7 @@ visible. A request whose timeout has passed therefore keeps waiting in two cases
 1. Within the last timeout, some connection has made progress with requests that are about as old, or older.
 2. An add that is as old is so large that a narrow link could not have carried it yet.
 
-Neither applies to the adds of a bookie that is *outpaced*: meanwhile, another bookie has stored adds several
+Neither applies to the adds of a bookie that is *outpaced*: meanwhile, other bookies have stored adds several
 times faster, which shows that the link is not the cause.
 
 Times are those of the event loop. This module reads no clock, and it costs nothing until a timeout passes.
@@ -23,6 +23,7 @@ QUEUE_S = 0.25  # how long adds may queue on the link, where they delay the ping
 
 _BYTES_PER_S_MIN = 250_000  # the assumed rate of a link that has not shown its own
 _AS_OLD = 0.1  # in timeouts; a link does not keep the exact order of different connections
+_SAME_BATCH_S = 0.05  # the replicas of an add are not sent at exactly the same time
 _HANDSHAKE_ROUND_TRIPS = 8  # with a proxy, TLS and authentication
 _WINDOW_BYTES, _WINDOW_BYTES_MIN, _WINDOW_BYTES_MAX = 256 * 1024, 64 * 1024, 1 << 30
 
@@ -112,12 +113,16 @@ class SharedLink:
         return self.is_saturated and now_s < started_s + _HANDSHAKE_ROUND_TRIPS * latency_s
 
     def is_outpaced(self, connection: Progress, now_s: float) -> bool:
-        """Return whether another bookie would have stored all late adds in a fraction of this one's time."""
+        """Return whether half of its peers would have stored all late adds in a fraction of its time."""
         waited_s = connection.waited_s(now_s)
         prompt_s = waited_s / SLOW_FACTOR
         late_bytes = sum(c.pieces[0].load_bytes for c in self.connections if c.waited_s(now_s) > prompt_s)
-        return any(
-            now_s - peer.stored_s <= waited_s
+        # Adds that were sent earlier may have passed before the rate dropped, so they prove nothing.
+        sent_s = now_s - waited_s
+        peers = [c for c in self.connections if c is not connection and c.stored_s >= sent_s]
+        faster = sum(
+            peer.reached_s >= sent_s - _SAME_BATCH_S
             and max(peer.waited_s(now_s), peer.latency_s, late_bytes * peer.s_per_byte) < prompt_s
-            for peer in self.connections
+            for peer in peers
         )
+        return faster > 0 and 2 * faster >= len(peers)

@@ -14,6 +14,7 @@ from bkctl.client.ensemble.actions import ActionRunner
 from bkctl.client.transport.channel import BookieChannel
 from bkctl.client.write.bookie_retry import BookieRetry
 from bkctl.client.write.slow_bookies import SlowBookies
+from bkctl.client.write.stalls import StallMonitor
 from bkctl.errors import BookKeeperError, RequestTimeoutError
 from bkctl.quorum.add_pipeline import ACCEPTING_ADDS
 from bkctl.quorum.adds import LedgerAdds
@@ -99,8 +100,9 @@ class AddTimeouts:
         while len(samples) > 1 and samples[1][0][0] <= due_s and not self._behind(samples[0][1]):
             samples.popleft()
         oldest: dict[BookieId, _Moment] = {}
+        behind_count = len(self._behind(admitted))
         for moment, count in samples:
-            if moment[0] > due_s:
+            if moment[0] > due_s or len(oldest) == behind_count:
                 break
             for bookie_id in self._behind(count):
                 oldest.setdefault(bookie_id, max(moment, self._resent.get(bookie_id, moment)))
@@ -161,6 +163,7 @@ class BookieMonitor:
         start_backfill: Callable[[], None],
     ) -> None:
         self.timeouts = AddTimeouts(timeout_ms, adds.behind, channels)
+        self.stalls = StallMonitor(adds, channels, timeout_ms, perform)
         self._adds = adds
         self._retry = absent
         self._slow = slow
@@ -197,6 +200,7 @@ class BookieMonitor:
         for bookie_id in self.timeouts.check(self._adds.admitted, now_s):
             what = f"adds of ledger {self._adds.ledger_id} timed out after {self._timeout_ms} ms"
             self._lost(bookie_id, RequestTimeoutError(f"bookie {bookie_id}: {what}"))
+        self.stalls.check(now_s)
         if self._retry.retry_is_due(now_s, self.timeouts.interval_s):
             self._actions.start(self._retry.retry(self._perform))
         self._start_backfill()

@@ -4,13 +4,17 @@ import asyncio
 import os
 import stat
 from collections.abc import AsyncIterator
+from functools import partial
 from typing import TextIO
 
 from bkctl.client.writer import LedgerWriter
 from bkctl.errors import LedgerClosedError
+from bkctl.runtime.rate_window import RateWindow, Ticket
 from bkctl.types import INVALID_ENTRY_ID, EntryId
 
 _CHUNK_BYTES = 256 * 1024
+_BACKLOG_S = 2.0  # of work that is accepted but not stored, so that an interrupted command ends soon
+_BACKLOG_BYTES, _BACKLOG_BYTES_MIN, _BACKLOG_BYTES_MAX = 1 << 20, 1 << 19, 1 << 30
 
 
 async def read_chunks(descriptor: int) -> AsyncIterator[bytes]:
@@ -43,10 +47,15 @@ async def _wait_readable(descriptor: int) -> None:
 
 
 class EntryAppender:
-    """Appends batches under the writer's backpressure, and counts the acknowledged entries."""
+    """Appends batches as fast as they are stored, and counts their entries. A stall fails the writer."""
 
     def __init__(self, writer: LedgerWriter, ids: TextIO | None) -> None:
+        writer._end_if_stalled()
         self._writer = writer
+        self._loop = asyncio.get_running_loop()
+        self._window = RateWindow(_BACKLOG_BYTES, _BACKLOG_BYTES_MIN, _BACKLOG_BYTES_MAX, queue_s=_BACKLOG_S)
+        self._batches = 0  # in flight
+        self._batch_settled = asyncio.Event()
         self._ids = ids
         self._latest: asyncio.Future[tuple[EntryId, EntryId]] | None = None
         self._error: BaseException | None = None  # the error of the first batch that failed
@@ -57,13 +66,18 @@ class EntryAppender:
 
     async def append(self, payloads: list[bytes]) -> None:
         """Append a batch once the writer has capacity. Raises the error of an earlier batch."""
+        while self._batches > 1 and not self._window.has_room:  # with only one, the link would idle
+            self._batch_settled.clear()
+            await self._batch_settled.wait()
         try:
             await self._writer.wait_writable()
         except LedgerClosedError as error:
             self._fail(error)
         self._raise_failure()
         self._latest = self._writer.append_many(payloads)
-        self._latest.add_done_callback(self._settled)
+        self._batches += 1
+        ticket = self._window.start(sum(map(len, payloads)), self._loop.time())
+        self._latest.add_done_callback(partial(self._settled, ticket))
 
     async def finish(self) -> None:
         """Wait until all batches are acknowledged. Raises the error of the first one that failed."""
@@ -84,7 +98,10 @@ class EntryAppender:
         if self._error is not None:
             raise self._error
 
-    def _settled(self, batch: "asyncio.Future[tuple[EntryId, EntryId]]") -> None:
+    def _settled(self, ticket: Ticket, batch: "asyncio.Future[tuple[EntryId, EntryId]]") -> None:
+        self._batches -= 1
+        self._window.finish(ticket, self._loop.time())
+        self._batch_settled.set()
         failure = asyncio.CancelledError() if batch.cancelled() else batch.exception()
         if failure is not None:
             self._fail(failure)

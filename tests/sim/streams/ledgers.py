@@ -236,6 +236,11 @@ class SimWriter:
     async def abort(self) -> None:
         self._fail(ClientClosedError("the writer was aborted"))
 
+    def _is_progressing(self) -> bool:
+        return False
+
+    def _end_if_stalled(self) -> None: ...
+
     async def close(self) -> None:
         while self._confirmed < self._next_id - 1 and not self._error:
             await asyncio.sleep(0.001)

@@ -223,6 +223,7 @@ async def _write(
     if await logs.create(stream):
         confirm.note(f"created stream {stream}")
     writer = await logs.writer(stream, **opening)
+    writer._lifetime.sender.end_if_stalled()
     written = _WriteTally(print_positions=print_positions)
     try:
         async with supervised(writer.wait_closed), supervised(written.raise_on_output_failure):
@@ -272,6 +273,7 @@ async def _close_writer(writer: "LogWriter", timeout_s: float | None) -> None:
 
     with suppress(BkctlError, TimeoutError):  # the caller reports the original error
         await asyncio.wait_for(writer.close(), timeout_s)
+    await writer.abandon()  # a close would continue for as long as a narrow link carries the backlog
 
 
 def _sentence(row: Row) -> str:
