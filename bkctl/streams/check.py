@@ -4,14 +4,17 @@ Source: upstream DistributedLogAdmin.
 """
 
 from collections.abc import AsyncIterator, Sequence
+from contextlib import aclosing
 from typing import NamedTuple
 
 from bkctl.client.bookkeeper import BookKeeper
 from bkctl.errors import BookKeeperError, CorruptDataError
 from bkctl.formats.log_record import TXID_MAX, StoredRecord
 from bkctl.formats.log_segment import LogSegment, Truncation
+from bkctl.quorum.reads import Entry
 from bkctl.runtime.text import count_of
 from bkctl.streams.segments import records_in, start_sequence_id, user_records_of
+from bkctl.streams.small_segments import SmallSegments
 from bkctl.streams.store import StreamStore
 from bkctl.types import EntryId
 
@@ -74,26 +77,30 @@ async def check_stream(
     """
     segments = await store.segments(name)
     txid = 0
-    for segment in segments:
-        if segment.truncation is Truncation.TRUNCATED or segment.empty:
-            continue
-        following, found = SegmentCheck(segment, txid), list[StreamFinding]()
-        start = start_sequence_id([s for s in segments if s.number < segment.number], segment.number)
-        if segment.start_sequence_id is not None and start != segment.start_sequence_id and start:
-            what = f"{count_of(segment.start_sequence_id, 'record')} should precede it, but {start:,} do"
-            found.append(StreamFinding(segment.number, None, what))
-        try:
-            await _check_entries(client, segment, password, following, found)
-        except BookKeeperError as error:
-            found.append(StreamFinding(segment.number, None, f"ledger {segment.ledger_id}: {error}"))
-        else:
-            if not found and (wrong := following.end()):
-                found.append(StreamFinding(segment.number, None, wrong))
-        txid = following.txid
-        yield segment, following.records, found
+    async with aclosing(SmallSegments(client, password)) as ahead:
+        for segment in segments:
+            if segment.truncation is Truncation.TRUNCATED or segment.empty:
+                continue
+            following, found = SegmentCheck(segment, txid), list[StreamFinding]()
+            start = start_sequence_id([s for s in segments if s.number < segment.number], segment.number)
+            if segment.start_sequence_id is not None and start != segment.start_sequence_id and start:
+                what = f"{count_of(segment.start_sequence_id, 'record')} should precede it, but {start:,} do"
+                found.append(StreamFinding(segment.number, None, what))
+            try:
+                if (small := await ahead.take(segment, segments)) is not None:
+                    await _check_entries(small.entries_from(0), following, found)
+                else:
+                    await _check_ledger(client, segment, password, following, found)
+            except BookKeeperError as error:
+                found.append(StreamFinding(segment.number, None, f"ledger {segment.ledger_id}: {error}"))
+            else:
+                if not found and (wrong := following.end()):
+                    found.append(StreamFinding(segment.number, None, wrong))
+            txid = following.txid
+            yield segment, following.records, found
 
 
-async def _check_entries(
+async def _check_ledger(
     client: BookKeeper,
     segment: LogSegment,
     password: bytes,
@@ -104,10 +111,17 @@ async def _check_entries(
     async with await client.open_ledger_no_recovery(segment.ledger_id, password) as reader:
         if segment.completed and not reader.closed:
             found.append(StreamFinding(segment.number, None, f"ledger {segment.ledger_id} is not closed"))
-        async for entry in reader.entries(EntryId(0)):
-            try:
-                wrong = following.entry(entry.entry_id, records_in(entry.payload, segment, entry.entry_id))
-            except CorruptDataError as error:
-                wrong = str(error)
-            if wrong:
-                found.append(StreamFinding(segment.number, entry.entry_id, wrong))
+        await _check_entries(reader.entries(EntryId(0)), following, found)
+
+
+async def _check_entries(
+    entries: AsyncIterator[Entry], following: SegmentCheck, found: list[StreamFinding]
+) -> None:
+    segment = following.segment
+    async for entry in entries:
+        try:
+            wrong = following.entry(entry.entry_id, records_in(entry.payload, segment, entry.entry_id))
+        except CorruptDataError as error:
+            wrong = str(error)
+        if wrong:
+            found.append(StreamFinding(segment.number, entry.entry_id, wrong))

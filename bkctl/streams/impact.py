@@ -7,8 +7,8 @@ from typing import NamedTuple
 from bkctl.errors import BookKeeperError, CorruptDataError
 from bkctl.formats.dlsn import Dlsn
 from bkctl.formats.log_segment import LogSegment
-from bkctl.runtime import running_time
 from bkctl.runtime.text import count_of
+from bkctl.streams.lookup_timeout import lookup_timeout
 from bkctl.streams.positions import Positions
 from bkctl.streams.retention import Subscriber
 from bkctl.streams.segments import retained_from
@@ -64,7 +64,7 @@ async def count_until(
 
     async def before(position: Dlsn) -> int | None:
         try:
-            async with running_time.timeout(_COUNT_TIMEOUT_S):
+            async with lookup_timeout(positions.client, _COUNT_TIMEOUT_S):
                 return await positions.records_before(segments, position)
         except (BookKeeperError, CorruptDataError, TimeoutError):
             return None

@@ -3,8 +3,8 @@
 Source: upstream ReadUtils.
 """
 
-from collections.abc import AsyncIterator, Sequence
-from contextlib import suppress
+from collections.abc import AsyncGenerator, Iterator, Sequence
+from contextlib import aclosing, suppress
 from dataclasses import dataclass
 from functools import partial
 
@@ -31,6 +31,7 @@ from bkctl.streams.stream_end import CONFIRMATION_MS, StreamEnd, UnconfirmedEnd
 from bkctl.types import EntryId
 
 _ENTRIES_BACK = 16  # entries per read when scanning backwards; each has up to about 1 MB
+_BYTES_BACK = _ENTRIES_BACK << 20
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,6 +60,7 @@ class Positions:
     def __init__(
         self, store: StreamStore, client: BookKeeper, name: str, password: bytes, *, follows: bool = False
     ) -> None:
+        self.client = client
         self._name = name
         self._end = StreamEnd(store, client, name, password)
         self._segments = partial(store.segments, name)
@@ -142,21 +144,27 @@ class Positions:
             That position, or the position of the oldest record if the stream has fewer records.
         """
         position = None
-        async for segment, entry_id, records in self._backwards():
-            for record in reversed(records):
-                if count <= 0:
-                    return position or await self.newest()
-                position = Dlsn(segment.number, entry_id, record.slot)
-                count -= 1
+        for segment in _newest_first(await self._segments()):
+            if segment.completed and segment.truncation is Truncation.ACTIVE and 0 < segment.records <= count:
+                position, count = segment.first, count - segment.records  # its ledger need not be read
+            elif count > 0:
+                async with aclosing(self._backwards(segment)) as entries:
+                    async for entry_id, records in entries:
+                        for record in reversed(records):
+                            position, count = Dlsn(segment.number, entry_id, record.slot), count - 1
+                            if count <= 0:
+                                return position
         return position or await self.newest()
 
     async def last(self) -> LastRecord | None:
         """Return the last record that readers can see, or None if the stream has no records."""
         segments = await self._segments()
-        async for segment, entry_id, records in self._backwards():
-            start, record = start_sequence_id(segments, segment.number), records[-1]
-            sequence_id = None if start is None else start + record.position - 1
-            return LastRecord(Dlsn(segment.number, entry_id, record.slot), record.txid, sequence_id)
+        for segment in _newest_first(segments):
+            async with aclosing(self._backwards(segment)) as entries:
+                async for entry_id, records in entries:
+                    start, record = start_sequence_id(segments, segment.number), records[-1]
+                    sequence_id = None if start is None else start + record.position - 1
+                    return LastRecord(Dlsn(segment.number, entry_id, record.slot), record.txid, sequence_id)
         return None
 
     async def count(self, segments: Sequence[LogSegment]) -> int | None:
@@ -221,24 +229,31 @@ class Positions:
         ]
         return start + (following[0].position - 1 if following else records[-1].position)
 
-    async def _backwards(self) -> AsyncIterator[tuple[LogSegment, int, list[StoredRecord]]]:
-        """Yield the entries that contain user records, newest first."""
-        for segment in reversed(await self._segments()):
-            if segment.truncation is Truncation.TRUNCATED:
-                return
-            if segment.empty:
-                continue
-            async with await self._open(segment.ledger_id) as reader:
-                end = int(reader.last_add_confirmed)
-                while end >= segment.min_entry_id:
-                    first = max(segment.min_entry_id, end - _ENTRIES_BACK + 1)
-                    for entry in reversed(await reader.read(EntryId(first), EntryId(end))):
-                        records = user_records_of(records_in(entry.payload, segment, entry.entry_id))
-                        if (segment.number, entry.entry_id) == segment.first[:2]:
-                            records = [record for record in records if record.slot >= segment.min_slot]
-                        if records:
-                            yield segment, entry.entry_id, records
-                    end = first - 1
+    async def _backwards(self, segment: LogSegment) -> AsyncGenerator[tuple[int, list[StoredRecord]], None]:
+        """Yield the entries of a segment that contain user records, newest first."""
+        async with await self._open(segment.ledger_id) as reader:
+            end, count = int(reader.last_add_confirmed), 2  # the last entry is often a control record
+            while end >= segment.min_entry_id:
+                first = max(segment.min_entry_id, end - count + 1)
+                entries = await reader.read(EntryId(first), EntryId(end))
+                for entry in reversed(entries):
+                    records = user_records_of(records_in(entry.payload, segment, entry.entry_id))
+                    if (segment.number, entry.entry_id) == segment.first[:2]:
+                        records = [record for record in records if record.slot >= segment.min_slot]
+                    if records:
+                        yield entry.entry_id, records
+                # An entry carries the length of the ledger so far, which bounds the size of all earlier ones.
+                is_rest_small = entries[0].length <= _BYTES_BACK
+                end, count = first - 1, min(8 * count, 64 * _ENTRIES_BACK) if is_rest_small else _ENTRIES_BACK
+
+
+def _newest_first(segments: Sequence[LogSegment]) -> Iterator[LogSegment]:
+    """Yield the segments that may have records that are not truncated."""
+    for segment in reversed(segments):
+        if segment.truncation is Truncation.TRUNCATED:
+            return
+        if not segment.empty:
+            yield segment
 
 
 async def _records(reader: LedgerReader, segment: LogSegment, entry_id: int) -> list[StoredRecord]:

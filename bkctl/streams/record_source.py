@@ -37,6 +37,7 @@ from bkctl.quorum.reads import Entry
 from bkctl.runtime.tasks import wait_for
 from bkctl.streams.positions import Positions
 from bkctl.streams.reader_state import LogRecord, Pause, ReaderState, ReadSegment
+from bkctl.streams.small_segments import SmallSegments
 from bkctl.streams.statistics import NamespaceCounters
 from bkctl.streams.store import StreamStore
 from bkctl.streams.stream_end import StreamEnd
@@ -197,12 +198,16 @@ class RecordSource:
         """Fetch entries until the stream ends, or without `follows` up to its current end."""
         if discarded := self._tasks - {asyncio.current_task()}:
             await asyncio.wait(discarded)
+        async with aclosing(SmallSegments(self._client, self._password)) as ahead:
+            await self._fetch_segments(ahead)
+
+    async def _fetch_segments(self, ahead: SmallSegments) -> None:
         while True:
             try:
                 await self._refresh()
                 step = self._state.listed(self._segments)
                 if isinstance(step, ReadSegment):
-                    if await self._read_segment(step):
+                    if await self._read_segment(step, ahead):
                         return
                 elif step is Pause.END or not self._follows:
                     self.ended = step is Pause.END
@@ -251,14 +256,18 @@ class RecordSource:
         else:
             await asyncio.sleep(RETRY_S)
 
-    async def _read_segment(self, step: ReadSegment) -> bool:
+    async def _read_segment(self, step: ReadSegment, ahead: SmallSegments) -> bool:
         """Fetch a segment's entries, and return whether the task has reached the current end."""
         state, singly, self._read_singly = self._state, self._read_singly, False
         try:
-            async with await self._client.open_ledger_no_recovery(
-                step.segment.ledger_id, self._password, follows=self._follows
-            ) as reader:
-                await self._read_ledger(reader, EntryId(step.entry_id), singly=singly)
+            if (small := await ahead.take(step.segment, self._segments)) is not None:
+                reader = small.reader
+                await self._pass_on(small.entries_from(step.entry_id))
+            else:
+                async with await self._client.open_ledger_no_recovery(
+                    step.segment.ledger_id, self._password, follows=self._follows
+                ) as reader:
+                    await self._pass_on(self._entries(reader, EntryId(step.entry_id), singly=singly))
         except EntryGivenUpError as error:
             if not singly:  # a whole batch failed, so find the entry
                 self._read_singly = True
@@ -276,17 +285,19 @@ class RecordSource:
                 return not self._follows and not self._is_lac_stale
         return False
 
-    async def _read_ledger(self, reader: LedgerReader, first: EntryId, *, singly: bool) -> None:
-        """Pass on entries until the ledger is closed or gone, or without `follows` up to its LAC.
-
-        This returns or raises only after they have all been taken.
-        """
+    def _entries(self, reader: LedgerReader, first: EntryId, *, singly: bool) -> AsyncGenerator[Entry, None]:
+        """Yield entries until the ledger is closed or gone, or without `follows` up to its LAC."""
+        if singly:
+            return _one_by_one(reader, first)
         # `tail` would keep waiting for an unreadable entry after a truncation has removed it.
-        source = reader.tail(first) if self._follows and not reader.closed else reader.entries(first)
+        return reader.tail(first) if self._follows and not reader.closed else reader.entries(first)
+
+    async def _pass_on(self, source: AsyncGenerator[Entry, None]) -> None:
+        """Pass on entries to the callers. This returns or raises only after they have all been taken."""
         self._has_ledger, self._is_lac_stale = True, False
         fetched, size = self._fetched, 0
         try:
-            async with aclosing(_one_by_one(reader, first) if singly else source) as entries:
+            async with aclosing(source) as entries:
                 async for entry in entries:
                     if not fetched:
                         size = 0

@@ -3,10 +3,10 @@
 Source: upstream LogSegmentMetadataStoreUpdater, BKLogWriteHandler, ZKSubscriptionsStore.
 """
 
-import asyncio
 import math
 from contextlib import suppress
 from functools import partial
+from itertools import compress
 from typing import NamedTuple
 
 from bkctl.client.arguments import NUMBER, checked
@@ -23,7 +23,10 @@ from bkctl.errors import (
 from bkctl.formats import dlsn
 from bkctl.formats.dlsn import Dlsn
 from bkctl.formats.log_segment import LogSegment
-from bkctl.metadata.api import ANY_VERSION, DeleteOp
+from bkctl.metadata.api import ANY_VERSION, ITEMS_AT_ONCE, DeleteOp, Op
+from bkctl.metadata.drivers.validation import REQUEST_BYTES_MAX
+from bkctl.runtime.batches import batched
+from bkctl.runtime.tasks import for_each, map_concurrently
 from bkctl.runtime.timestamps import is_older, now_ms
 from bkctl.streams import transactions
 from bkctl.streams.lock import WriterLock
@@ -37,6 +40,7 @@ from bkctl.streams.segments import (
 from bkctl.streams.start import POSITION, ReaderPosition
 from bkctl.streams.store import SegmentNode, StreamStore, no_stream_error
 
+_SEGMENT_BYTES_MAX = 1024  # of its node's name and data
 _PERIOD = NUMBER.then(lambda period: math.inf if period < 0 else period)  # as in Kafka and Pulsar
 
 
@@ -64,6 +68,9 @@ class Upkeep:
         self._store = store
         self._client = client
         self._paths = store.paths(name)
+        # A transaction names each segment up to twice.
+        segment_bytes = 2 * len(self._paths.segments.encode()) + _SEGMENT_BYTES_MAX
+        self._segments_at_once = max(1, min(ITEMS_AT_ONCE, REQUEST_BYTES_MAX // segment_bytes))
 
     # -- truncation ----------------------------------------------------------------------------------
 
@@ -88,9 +95,11 @@ class Upkeep:
             names = {node.segment.number: node for node in nodes}
             changes = truncation_changes(sorted_segments(node.segment for node in nodes), end)
             try:
-                for before, after in changes:
-                    node = names[before.number]
-                    ops = transactions.replace_segment(self._paths, node.name, node.version, after)
+                for some in batched(changes, self._segments_at_once):
+                    ops: list[Op] = []
+                    for before, after in some:
+                        node = names[before.number]
+                        ops += transactions.replace_segment(self._paths, node.name, node.version, after)
                     await self._store.call(partial(self._store.tree.multi, ops))
                 break
             except (BadVersionError, NoNodeError, NodeExistsError):  # a concurrent truncation
@@ -105,19 +114,30 @@ class Upkeep:
         """
         self._store.require_writable()
         nodes = await self._store.nodes(self._name)
-        names = {node.segment.number: node.name for node in nodes}
+        by_number = {node.segment.number: node for node in nodes}
         deleted = removable(sorted_segments(node.segment for node in nodes))
-        for segment in deleted:
-            await self._delete_segment(names[segment.number], segment)
+        await self._delete_segments([by_number[segment.number] for segment in deleted])
         return deleted
 
-    async def _delete_segment(self, name: str, segment: LogSegment) -> None:
-        """Delete a segment, starting with its ledger, because only the segment's node refers to that."""
+    async def _delete_segments(self, nodes: list[SegmentNode]) -> None:
+        """Delete the oldest segments, starting with their ledgers, because only the nodes refer to those.
+
+        The nodes are deleted in transactions, so that the remaining segments are always consecutive.
+        """
+        for some in batched(nodes, self._segments_at_once):
+            ledger_ids = [node.segment.ledger_id for node in some]
+            await for_each(self._delete_ledger, ledger_ids, ITEMS_AT_ONCE, finish_started=True)
+            paths = [self._paths.segment(node.name) for node in some]
+            while paths:
+                try:
+                    await self._store.call(partial(self._store.tree.multi, [*map(DeleteOp, paths)]))
+                    break
+                except (BadVersionError, NoNodeError):  # a concurrent truncation, or a lost response
+                    paths = list(compress(paths, await self._store.read_nodes(paths)))
+
+    async def _delete_ledger(self, ledger_id: int) -> None:
         with suppress(NoSuchLedgerOnMetadataServerError):
-            await self._client.delete_ledger(segment.ledger_id)
-        with suppress(NoNodeError):
-            path = self._paths.segment(name)
-            await self._store.call(partial(self._store.tree.delete, path, ANY_VERSION))
+            await self._client.delete_ledger(ledger_id)
 
     async def old(
         self, completed_before_ms: int, *, unread_too: bool = False
@@ -207,7 +227,7 @@ class Upkeep:
             names, _ = await self._store.call(partial(self._store.tree.children, self._paths.subscribers))
         except NoNodeError:
             return []
-        found = await asyncio.gather(*map(self._position, sorted(names)))
+        found = await map_concurrently(self._position, sorted(names), ITEMS_AT_ONCE)
         return [Subscriber(name, at) for name, at in zip(sorted(names), found, strict=True) if at is not None]
 
     async def _position(self, subscriber_id: str, unset: Dlsn | None = dlsn.BEFORE_FIRST) -> Dlsn | None:
@@ -298,11 +318,10 @@ class Upkeep:
         await lock.acquire(0)
         known = await self._store.versions(self._name)
         known = await self._store.commit(self._name, transactions.claim(self._paths, known))
-        for node in sorted(await self._store.nodes(self._name), key=lambda node: node.segment.number):
-            await self._delete_segment(node.name, node.segment)
+        nodes = await self._store.nodes(self._name)
+        await self._delete_segments(sorted(nodes, key=lambda node: node.segment.number))
         if known.allocation.value is not None:
-            with suppress(NoSuchLedgerOnMetadataServerError):
-                await self._client.delete_ledger(known.allocation.value)
+            await self._delete_ledger(known.allocation.value)
         await self._delete_below(self._paths.subscribers)
         await self._delete_home()
         with suppress(NotEmptyError, NoNodeError):
@@ -312,27 +331,25 @@ class Upkeep:
         """Delete the stream's nodes atomically, since a partial stream could be neither used nor deleted."""
         tree, home = self._store.tree, self._paths.home
         while await self._store.call(partial(tree.exists, home)) is not None:
-            ops = [DeleteOp(path) for path in await self._leaves_first(home)]
+            ops = [DeleteOp(path) for level in await self._deepest_first(home) for path in level]
             with suppress(NotEmptyError, NoNodeError):  # a writer joined or left the lock queue
                 await self._store.call(partial(tree.multi, ops))
 
-    async def _leaves_first(self, path: str) -> list[str]:
-        try:
-            names, _ = await self._store.call(partial(self._store.tree.children, path))
-        except NoNodeError:
-            return []
-        below = [await self._leaves_first(f"{path}/{name}") for name in names]
-        return [*(each for some in below for each in some), path]
+    async def _deepest_first(self, path: str) -> list[list[str]]:
+        """Return the paths on each level of a subtree."""
+        levels, level = [], [path]
+        while level:
+            levels.append(level)
+            listed = zip(level, await self._store.list_children(level), strict=True)
+            level = [f"{parent}/{name}" for parent, names in listed for name in names]
+        return levels[::-1]
 
     async def _delete_below(self, path: str) -> None:
-        tree = self._store.tree
-        try:
-            names, _ = await self._store.call(partial(tree.children, path))
-            for name in names:
-                await self._delete_below(f"{path}/{name}")
-            await self._store.call(partial(tree.delete, path, ANY_VERSION))
-        except NoNodeError:
-            pass
+        async def delete(each: str) -> None:
+            await self._store.call(partial(self._store.tree.delete_if_exists, each))
+
+        for level in await self._deepest_first(path):
+            await for_each(delete, level, ITEMS_AT_ONCE, finish_started=True)
 
 
 def checked_subscriber_id(subscriber_id: str) -> str:

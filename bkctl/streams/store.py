@@ -2,7 +2,7 @@
 
 import asyncio
 import logging
-from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Any, NamedTuple, TypeVar
@@ -27,14 +27,16 @@ from bkctl.metadata.api import CreateOp, MetadataTree, Op, Watcher
 from bkctl.metadata.api import Node as StoredNode
 from bkctl.metadata.clock import store_time_ms
 from bkctl.metadata.retry import RETRY_DELAY_S, STORE_UNAVAILABLE, RetryPolicy
+from bkctl.metadata.scan import list_children, read_nodes
 from bkctl.runtime.backoff import Backoff
 from bkctl.runtime.batches import batched
-from bkctl.runtime.tasks import cancel, map_concurrently
+from bkctl.runtime.tasks import cancel
 from bkctl.streams.segments import sorted_segments
 from bkctl.streams.transactions import VERSION, Change, StreamPaths, StreamVersions
 from bkctl.types import LedgerId, Versioned
 
-_READS_AT_ONCE = 128
+_GROUP_NAMES = 128  # determines the order in which `log list` prints nested streams
+_NAMES_AT_ONCE = 8 * _GROUP_NAMES
 _CLEAN_UP_PAUSE_S_MAX = 2.0
 _HOME = "<default>"
 _LISTINGS_MAX = 20  # a listing is repeated if a segment is completed while it is read
@@ -166,26 +168,27 @@ class StreamStore:
             found, _ = await self.call(partial(self.tree.children, parent))
         except NoNodeError:
             raise NotFoundError(f"there is nothing at {parent}") from None
-        prefix = f"{below}/" if below else ""
-        return sorted(prefix + name for name in found if name[0] not in ".<")
+        return _nested(below, found)
 
     async def streams(self, below: str = "") -> AsyncIterator[list[str]]:
         """Yield the names of all streams, including nested ones, in batches."""
-        names = await self.names(below)
-        for some in batched(names, _READS_AT_ONCE):
-            inside = await asyncio.gather(*map(self._children, some))
-            if there := [name for name, found in zip(some, inside, strict=True) if _HOME in found]:
-                yield there
-            for name, found in zip(some, inside, strict=True):
-                if any(child[0] not in ".<" for child in found):
-                    async for deeper in self.streams(name):
-                        yield deeper
+        for some in batched(await self.names(below), _NAMES_AT_ONCE):
+            inside: dict[str, list[str]] = {}
+            level = some
+            while level:  # each takes one round trip
+                listed = await self.list_children([f"{self.root}/{name}" for name in level])
+                inside.update(zip(level, listed, strict=True))
+                level = [nested for name in level for nested in _nested(name, inside[name])]
+            if found := list(_in_listing_order(some, inside)):
+                yield found
 
-    async def _children(self, name: str) -> list[str]:
-        try:
-            return (await self.call(partial(self.tree.children, f"{self.root}/{name}")))[0]
-        except NoNodeError:  # deleted concurrently
-            return []
+    async def list_children(self, paths: Sequence[str]) -> list[list[str]]:
+        """Return the names of each node's children. A missing node has none."""
+        return await self.call(partial(list_children, self.tree, paths))
+
+    async def read_nodes(self, paths: Sequence[str]) -> list[StoredNode | None]:
+        """Return the nodes, with None for each missing one."""
+        return await self.call(partial(read_nodes, self.tree, paths))
 
     async def exists(self, name: str) -> bool:
         return await self.call(partial(self.tree.exists, self.paths(name).segments)) is not None
@@ -216,19 +219,10 @@ class StreamStore:
                 raise no_stream_error(name) from None
             watcher = None  # it is already registered
             wanted = [n for n in names if is_segment_name(n) and _number(n) >= first_number - 1]
-            try:
-                return await map_concurrently(partial(self._segment, paths), wanted, _READS_AT_ONCE)
-            except NoNodeError:
-                continue
+            nodes = [node for node in await self.read_nodes([*map(paths.segment, wanted)]) if node]
+            if len(nodes) == len(wanted):
+                return list(map(partial(_segment_node, paths), wanted, nodes))
         raise ConflictError(f"the segments of stream {name} change faster than they can be read; try again")
-
-    async def _segment(self, paths: StreamPaths, name: str) -> SegmentNode:
-        path = paths.segment(name)
-        node = await self.call(partial(self.tree.get, path))
-        try:
-            return SegmentNode(name, node.stat.version, log_segment.decode(node.data), node.stat.ctime_ms)
-        except CorruptDataError as error:
-            raise CorruptDataError(f"{path}: {error}") from None
 
     async def now_ms(self, name: str) -> int:
         """Return the time on the store's clock, or on this host's if the session may not change the stream.
@@ -317,6 +311,27 @@ def no_stream_error(name: str) -> NotFoundError:
 
 def stream_taken_error(name: str) -> StreamTakenError:
     return StreamTakenError(f"another writer has taken over stream {name}")
+
+
+def _nested(below: str, children: list[str]) -> list[str]:
+    """Return the sorted full names of those children that may be or contain streams."""
+    prefix = f"{below}/" if below else ""
+    return sorted(prefix + name for name in children if name[0] not in ".<")
+
+
+def _in_listing_order(names: list[str], inside: dict[str, list[str]]) -> Iterator[str]:
+    """Yield the streams of each group of names, followed by those that are nested in the group."""
+    for group in batched(names, _GROUP_NAMES):
+        yield from (name for name in group if _HOME in inside[name])
+        for name in group:
+            yield from _in_listing_order(_nested(name, inside[name]), inside)
+
+
+def _segment_node(paths: StreamPaths, name: str, node: StoredNode) -> SegmentNode:
+    try:
+        return SegmentNode(name, node.stat.version, log_segment.decode(node.data), node.stat.ctime_ms)
+    except CorruptDataError as error:
+        raise CorruptDataError(f"{paths.segment(name)}: {error}") from None
 
 
 def _value(path: str, node: StoredNode) -> int:

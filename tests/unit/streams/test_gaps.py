@@ -209,7 +209,7 @@ def test_a_deletion_under_a_reader_is_reported(how: str, follows: bool) -> None:
         await take(reader, 5)
         if how == "half deleted":
             for node in await logs.store.nodes("s"):
-                await logs.upkeep("s")._delete_segment(node.name, node.segment)
+                await logs.upkeep("s")._delete_segments([node])
         else:
             await logs.delete("s")
         if how == "replaced":

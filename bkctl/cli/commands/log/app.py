@@ -2,6 +2,7 @@
 
 import asyncio
 import sys
+from functools import partial
 from typing import TYPE_CHECKING, Annotated
 
 import typer
@@ -30,6 +31,7 @@ from bkctl.cli.render import Column, Row, RowWriter, emit
 from bkctl.cli.traits import Traits
 from bkctl.errors import BadInputError, BkctlError, CorruptDataError
 from bkctl.runtime.batches import batched
+from bkctl.runtime.tasks import map_concurrently
 from bkctl.runtime.timestamps import iso_time
 
 if TYPE_CHECKING:
@@ -43,7 +45,7 @@ app.commands_of("bkctl.cli.commands.log.maintenance", "truncate", "lag", "subscr
 app.commands_of("bkctl.cli.commands.log.verify", "verify")
 app.commands_of("bkctl.cli.commands.log.recover", "recover")
 
-_STREAMS_AT_ONCE = 32
+STREAMS_AT_ONCE = 32  # each may need an entry of 1 MB
 _STREAM_COLUMNS = [
     Column("stream"),
     Column("state", words=("written", "idle", "ended", "empty", "error")),
@@ -229,7 +231,10 @@ async def _bind(uri: str, path: str, servers: str | None, *, force: bool) -> Row
 
 async def _create(namespace: str | None, streams: list[str]) -> list[Row]:
     async with namespace_to_create_in(namespace) as logs:
-        return [{"stream": stream, "created": await logs.create(stream)} for stream in streams]
+        names = list(dict.fromkeys(streams))
+        results = await map_concurrently(logs.create, names, STREAMS_AT_ONCE, finish_started=True)
+    created = dict(zip(names, results, strict=True))
+    return [{"stream": stream, "created": created.pop(stream, False)} for stream in streams]
 
 
 async def _deletion_plan(namespace: str | None, stream: str) -> tuple[str, list[str]]:
@@ -280,10 +285,10 @@ async def _list(namespace: str | None, directory: str) -> None:
             if names_only:
                 rows.write({"stream": name} for name in names)
             else:
-                for some in batched(names, _STREAMS_AT_ONCE):
-                    rows.write(
-                        await asyncio.gather(*(_stream_row(logs, namespace, name, counter) for name in some))
-                    )
+                row_of = partial(_stream_row, logs, namespace, counter=counter)
+                for some in batched(names, STREAMS_AT_ONCE):
+                    if not rows.full:
+                        rows.write(await map_concurrently(row_of, some, STREAMS_AT_ONCE))
             if rows.full:
                 break
     rows.end()

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 from bkctl.cli.confirm import note
 from bkctl.cli.options import global_options, proxy_words
 from bkctl.errors import BkctlError
-from bkctl.runtime import running_time
+from bkctl.streams.lookup_timeout import lookup_timeout
 
 if TYPE_CHECKING:
     from bkctl.streams.namespace import LogNamespace
@@ -26,7 +26,7 @@ async def warn_if_unconfirmed(
     """Return whether the end is unconfirmed, or None if that is unknown. Both cases cause a warning."""
     limit_s = response_limit_s()
     try:
-        async with running_time.timeout(limit_s):
+        async with lookup_timeout(logs.client, limit_s):
             end = await logs.positions(stream).unconfirmed_end(wait_ms=limit_s / 2 * 1000)
     except (BkctlError, TimeoutError) as error:
         reason = str(error) or f"no response within {limit_s:.2g} s"

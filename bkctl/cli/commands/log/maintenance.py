@@ -1,12 +1,13 @@
 """`bkctl log truncate`, `lag` and `subscribers`: manage the retention and the subscribers of streams."""
 
 from contextlib import suppress
+from functools import partial
 from typing import TYPE_CHECKING, Annotated, NamedTuple
 
 import typer
 
 from bkctl.cli import confirm
-from bkctl.cli.commands.log.app import segment_row
+from bkctl.cli.commands.log.app import STREAMS_AT_ONCE, segment_row
 from bkctl.cli.commands.log.end_check import response_limit_s, warn_if_unconfirmed
 from bkctl.cli.commands.log.namespace import (
     NamespaceOption,
@@ -27,6 +28,7 @@ from bkctl.errors import BadInputError, BkctlError, NotFoundError, PositionBeyon
 from bkctl.filters.quantities import parse_duration_ms
 from bkctl.formats import dlsn
 from bkctl.formats.dlsn import Dlsn
+from bkctl.runtime.tasks import for_each, map_concurrently, together
 from bkctl.runtime.text import count_of
 
 if TYPE_CHECKING:
@@ -34,6 +36,8 @@ if TYPE_CHECKING:
     from bkctl.streams.impact import Impact
     from bkctl.streams.namespace import LogNamespace
     from bkctl.streams.retention import Subscriber
+
+_SUBSCRIBERS_AT_ONCE = 16
 
 _DELETED_COLUMNS = [Column("segment"), Column("ledger_id"), Column("records"), Column("completed")]
 
@@ -241,23 +245,27 @@ async def _warn_if_beyond_end(
     logs: "LogNamespace", stream: str, found: "list[Subscriber]"
 ) -> "list[Subscriber]":
     """Report and return the subscribers that are known to be beyond the end of the stream."""
-    from bkctl.runtime import running_time
+    from bkctl.streams.lookup_timeout import lookup_timeout
     from bkctl.streams.stream_end import StreamEnd
 
     end, beyond = StreamEnd(logs.store, logs.client, stream, logs.password), []
+
+    async def check(subscriber: "Subscriber") -> None:
+        try:
+            async with lookup_timeout(logs.client, response_limit_s()):
+                await end.require_reached(subscriber.position.following(), segments)
+        except PositionBeyondEndError:
+            beyond.append(subscriber)
+
     with suppress(BkctlError, TimeoutError):  # positions can be shown and set without bookies
         segments = await logs.store.segments(stream) if found else []
-        for subscriber in found:
-            try:
-                async with running_time.timeout(response_limit_s()):
-                    await end.require_reached(subscriber.position.following(), segments)
-            except PositionBeyondEndError:
-                beyond.append(subscriber)
-                confirm.note(
-                    f"warning: subscriber {subscriber.subscriber_id} is at {subscriber.position}, beyond the "
-                    f"end of stream {stream}; correct it with 'bkctl log subscribers --set' or '--forget'",
-                    despite_quiet=True,
-                )
+        await for_each(check, found, _SUBSCRIBERS_AT_ONCE, finish_started=True)
+    for subscriber in sorted(beyond):
+        confirm.note(
+            f"warning: subscriber {subscriber.subscriber_id} is at {subscriber.position}, beyond the "
+            f"end of stream {stream}; correct it with 'bkctl log subscribers --set' or '--forget'",
+            despite_quiet=True,
+        )
     return beyond
 
 
@@ -300,9 +308,9 @@ async def _lag(namespace: str | None, streams: list[str]) -> list[Row]:
         if not streams:
             streams = [name async for names in logs.store.streams() for name in names]
         else:
-            for stream in streams:
-                await logs.store.versions(stream)
-        return [row for stream in streams for row in await _lags(logs, namespace, stream)]
+            await map_concurrently(logs.store.versions, streams, STREAMS_AT_ONCE)
+        found = await map_concurrently(partial(_lags, logs, namespace), streams, STREAMS_AT_ONCE)
+    return [row for rows in found for row in rows]
 
 
 async def _lags(logs: "LogNamespace", namespace: str | None, stream: str) -> list[Row]:
@@ -313,17 +321,20 @@ async def _lags(logs: "LogNamespace", namespace: str | None, stream: str) -> lis
     if not found:
         return []
     positions = logs.positions(stream)
-    last = await positions.last()
-    segments = await logs.store.segments(stream)
+    last, segments = await together(positions.last(), logs.store.segments(stream))
+
+    async def lag_of(subscriber: "Subscriber") -> int | None:
+        if last is None or subscriber.position >= last.dlsn:
+            return None if subscriber in beyond else 0
+        return await positions.count_after(subscriber.position, last)
+
     starts = [subscriber.position.following() for subscriber in found]
     losses = await count_until(positions, segments, starts, retained_from(segments))
     unconfirmed = await warn_if_unconfirmed(logs, namespace, stream)
     beyond = await _warn_if_beyond_end(logs, stream, found)
+    lags = await map_concurrently(lag_of, found, _SUBSCRIBERS_AT_ONCE)
     rows: list[Row] = []
-    for subscriber, lost in zip(found, losses, strict=True):
-        behind: int | None = None if subscriber in beyond else 0
-        if last is not None and subscriber.position < last.dlsn:
-            behind = await positions.count_after(subscriber.position, last)
+    for subscriber, lost, behind in zip(found, losses, lags, strict=True):
         rows.append(
             {
                 "stream": stream,

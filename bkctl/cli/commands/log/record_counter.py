@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from bkctl.errors import BkctlError
-from bkctl.runtime import running_time
+from bkctl.streams.lookup_timeout import lookup_timeout
 
 if TYPE_CHECKING:
     from bkctl.formats.log_segment import LogSegment
@@ -27,7 +27,7 @@ class RecordCounter:
         if self._has_timed_out and not all(segment.completed for segment in segments):
             return None, _NO_RESPONSE
         try:
-            async with running_time.timeout(self._timeout_s):
+            async with lookup_timeout(positions.client, self._timeout_s):
                 return await positions.count(segments), None
         except BkctlError as error:
             return None, str(error)

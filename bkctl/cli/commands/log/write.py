@@ -222,7 +222,7 @@ async def _write(
 
     if await logs.create(stream):
         confirm.note(f"created stream {stream}")
-    writer = await logs.writer(stream, **opening)
+    writer = await logs.writer(stream, create=False, **opening)
     writer._lifetime.sender.end_if_stalled()
     written = _WriteTally(print_positions=print_positions)
     try:
