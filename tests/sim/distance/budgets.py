@@ -23,8 +23,11 @@ STOP, MARK = DistantCluster.stop_bookies, DistantCluster.mark_ledgers
 BACKUP = "metadata backup {work}/backup.gz"
 DELAY = "autorecovery delay 3600"
 DELETE = "ledger delete {ledgers} --confirm {count}"
-INDEX = tuple(f"index rebuild {kind} -c {{work}}/lost.conf --yes" for kind in ("locations", "ledgers"))
+INDEX = tuple(f"index rebuild {kind} -c {{work}}/lost.conf --yes" for kind in ("ledgers", "locations"))
 RECOVER = "bookie recover lost --yes"
+
+# It plans, checks again under its reservation, and must find no ledger before and after the deletion.
+DECOMMISSION_SCANS = 4
 
 BUDGETS = (
     Budget(999, "cluster status", code=10),
@@ -57,7 +60,7 @@ BUDGETS = (
     Budget(999, "bookie ok-to-stop {bookies}", code=10),
     Budget(999, "bookie readonly on {bookies}"),
     Budget(999, "bookie decommission lost --dry-run"),
-    Budget(999, "bookie decommission lost --yes"),
+    Budget(999, "bookie decommission lost --yes", scans=DECOMMISSION_SCANS),
     Budget(999, "bookie recover lost --yes"),
     Budget(
         999,
@@ -194,23 +197,23 @@ BUDGETS = (
     Budget(999, "shell cookie_update lost --cookie-file {work}/lost/journal/current/VERSION"),
     Budget(999, "shell cookie_delete lost"),
     Budget(999, "shell cookie_generate new -j /j -l /l --output-file {work}/cookie"),
-    Budget(999, "shell updatecookie --list --conf {work}/lost.conf"),
+    Budget(999, "shell -conf {work}/lost.conf updatecookie --list"),
     Budget(999, "shell listledgers --meta"),
     Budget(999, "shell ledgermetadata -l 10002"),
     Budget(999, "shell readledger -l 10002"),
-    Budget(999, "shell activeledgers -l 0 --conf {work}/lost.conf"),
+    Budget(999, "shell -conf {work}/lost.conf activeledgers -l 0"),
     Budget(
         999,
-        "shell initbookie --conf {work}/lost.conf",
+        "shell -conf {work}/lost.conf initbookie",
         (RECOVER, "bookie format -c {work}/lost.conf --delete-cookie --confirm lost"),
     ),
-    Budget(999, "shell bookieformat -n -f --deleteCookie --conf {work}/lost.conf", (RECOVER,)),
+    Budget(999, "shell -conf {work}/lost.conf bookieformat -n -f --deleteCookie", (RECOVER,)),
     Budget(999, "shell simpletest -n 3"),
-    Budget(999, "shell bookiesanity --conf {work}/b0.conf"),
+    Budget(999, "shell -conf {work}/b0.conf bookiesanity"),
     Budget(999, "shell recover lost -f"),
-    Budget(999, "shell decommissionbookie -bookieid lost"),
-    Budget(999, "shell updateledgers --bookieId ip --conf {work}/lost.conf"),
-    Budget(999, "shell updateBookieInLedger --srcBookie lost --destBookie b3 --updatespersec 100000"),
+    Budget(999, "shell decommissionbookie -bookieid lost", scans=DECOMMISSION_SCANS),
+    Budget(999, "shell -conf {work}/lost.conf updateledgers --bookieId ip"),
+    Budget(999, "shell updateBookieInLedger --srcBookie lost --destBookie b3 --updatespersec 100000", code=9),
     Budget(999, "shell autorecovery --disable"),
     Budget(999, "shell whoisauditor"),
     Budget(999, "shell triggeraudit", (DELAY,)),
@@ -219,3 +222,40 @@ BUDGETS = (
     Budget(999, "shell listunderreplicated --printmissingreplica --printreplicationworkerid", (MARK,)),
     Budget(999, "shell queryautorecoverystatus", (MARK,)),
 )
+
+# The commands that accept a cluster, but have no budget, by the reason.
+EXEMPT = {
+    "It manages processes on this machine.": (
+        "cluster down",
+        *(f"cluster bookie {verb}" for verb in ("add", "kill", "logs", "start", "stop")),
+    ),
+    "It runs until it is stopped.": ("autorecovery start", "bookie start", "exporter"),
+    "It generates the requested load.": ("bench bookie", "bench read", "bench tail", "bench write"),
+    "It runs commands that have their own budgets.": ("debug bundle", "repl"),
+    "It reads only the settings.": (
+        "bookie config lint",
+        "bookie id",
+        "context show",
+        "generate k8s",
+        "shell help",
+    ),
+    "It needs Oxia, whose driver cannot run in virtual time.": (
+        "metadata check-migration",
+        "metadata repair-migration",
+    ),
+    "It works on the files of a stopped bookie.": (
+        "shell check-db-ledgers-index",
+        "shell convert-to-db-storage",
+        "shell convert-to-interleaved-storage",
+        "shell lastmark",
+        "shell ledger",
+        "shell listfilesondisc",
+        "shell localconsistencycheck",
+        "shell readjournal",
+        "shell readlog",
+        "shell readlogmetadata",
+        "shell rebuild-db-ledger-locations-index",
+        "shell rebuild-db-ledgers-index",
+        "shell regenerate-interleaved-storage-index-file",
+    ),
+}

@@ -116,8 +116,9 @@ class DistantCluster:
         for name in names:
             store = await metadata_store(self.store)
             settings = settings_for(self.directory / name, bookieId=name, **{"bkctl.checkFirstAdds": None})
+            environment = _Environment(SimFs(0.7 if name == "b0" else 0.4), Disk())  # a reason to rebalance
             self._servers[name] = await start_bookie(
-                settings, store, _Environment(SimFs(), Disk()), AdminComponent(self.handlers), peers_of(store)
+                settings, store, environment, AdminComponent(self.handlers), peers_of(store)
             )
             (self.directory / f"{name}.conf").write_text(
                 f"bookieId={name}\nmetadataServiceUri={URI}\nadvertisedAddress=127.0.0.1\nallowLoopback=true\n"
