@@ -198,11 +198,11 @@ async def _root_children(tree: MetadataTree, root: str) -> list[str]:
 
 async def require_no_live_bookies(tree: MetadataTree, root: str) -> None:
     """Raise RefusedError if any bookie is registered, or NoClusterError if there is no cluster."""
-    live = [
-        *await list_bookies(tree, root, "available"),
-        *await list_bookies(tree, root, "available/readonly"),
-    ]
-    if live:
+    writable, readonly = await tree.in_order(
+        partial(list_bookies, tree, root, "available"),
+        partial(list_bookies, tree, root, "available/readonly"),
+    )
+    if live := [*writable, *readonly]:
         bookies_are = count_of(len(live), "bookie is", "bookies are")
         raise RefusedError(f"{bookies_are} registered at {root} ({live[0]} …): stop them first")
 

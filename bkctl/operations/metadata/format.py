@@ -13,6 +13,7 @@ from bkctl.client.factory import new_tree
 from bkctl.errors import NotRecordedError, RefusedError
 from bkctl.formats import service_uri
 from bkctl.formats.layout import DEFAULT_LAYOUT, Layout, layout_of
+from bkctl.formats.ledger_path import ManagerType, is_ledger_child
 from bkctl.formats.service_uri import ServiceUri
 from bkctl.metadata.api import MetadataTree
 from bkctl.metadata.cluster import (
@@ -22,7 +23,8 @@ from bkctl.metadata.cluster import (
     read_layout,
     require_no_live_bookies,
 )
-from bkctl.metadata.tree_walk import walk_nodes
+from bkctl.metadata.flat_store import read_outline
+from bkctl.metadata.tree_walk import TreeWalk
 from bkctl.operations.metadata.backup_file import save_backup
 from bkctl.operations.metadata.identity import require_same_instance
 from bkctl.operations.metadata.new_cluster import record_predecessors, skip_ledger_ids_of_streams
@@ -32,6 +34,7 @@ from bkctl.operations.metadata.undo_log import UndoLogWriter, create_undo_direct
 from bkctl.operations.metadata.undo_records import list_undo_records
 from bkctl.operations.progress import ProgressCallback, report_step
 from bkctl.runtime.change_scope import current_change
+from bkctl.runtime.tasks import together
 from bkctl.runtime.text import count_of
 from bkctl.runtime.timestamps import now_ms
 from bkctl.streams.owners import StreamOwner, stream_owners
@@ -83,20 +86,38 @@ async def plan_removal(
     metadata_uri: str, settings: "ClientSettings | None" = None, progress: ProgressCallback | None = None
 ) -> ClusterRemovalPlan:
     """Count what the cluster contains. Raises RefusedError if bookies are registered, or NoClusterError."""
-    uri, kinds = service_uri.parse(metadata_uri), Counter[str]()
+    uri = service_uri.parse(metadata_uri)
     async with tree_session(new_tree(uri, settings)) as tree:
-        await require_no_live_bookies(tree, uri.root)
-        manager = (await _layout(tree, uri)).manager
-        with report_step(progress, "counting", None) as update:
-            async for node in walk_nodes(tree, uri.root, manager):
-                kinds[classify_node(uri.root, manager, node.path).kind] += 1
-                count = kinds.total()
-                update(count, count_of(count, "node"))
-        instance_id = await _instance_id(tree, uri)
-        owners = tuple((await stream_owners(tree, uri.root)).values())
+        _, layout, instance_id = await together(
+            require_no_live_bookies(tree, uri.root), _layout(tree, uri), _instance_id(tree, uri)
+        )
+        kinds, owners = await together(
+            _count_nodes(tree, uri.root, layout.manager, progress), stream_owners(tree, uri.root)
+        )
     return ClusterRemovalPlan(
-        uri.text, uri.root, instance_id, kinds["ledger"], kinds["cookie"], owners, settings
+        uri.text, uri.root, instance_id, kinds["ledger"], kinds["cookie"], tuple(owners.values()), settings
     )
+
+
+async def _count_nodes(
+    tree: MetadataTree, root: str, manager: ManagerType, progress: ProgressCallback | None
+) -> Counter[str]:
+    """Count the ledgers and the cookies by their names, because only the backup needs to read them."""
+    kinds = Counter[str]()
+
+    def count(parent: str, names: list[str]) -> list[str]:
+        if parent == root:
+            names = [name for name in names if name == "cookies" or is_ledger_child(manager, name)]
+        found = {path: classify_node(root, manager, path).kind for path in (f"{parent}/{n}" for n in names)}
+        kinds.update(found.values())
+        update(kinds.total(), count_of(kinds.total(), "node"))
+        return [path for path, kind in found.items() if kind not in ("ledger", "cookie")]
+
+    with report_step(progress, "counting", None) as update:
+        outline = await read_outline(tree, root) if tree.is_flat else None
+        async for _ in TreeWalk(tree, count, outline).nodes([root]):
+            pass
+    return kinds
 
 
 async def execute_removal(
