@@ -55,6 +55,7 @@ class RecordingTree(WrappedTree):
         super().__init__(tree)
         self._record = record
         self._created: dict[str, bytes] = {}  # the nodes that this tree created, with their data
+        self._ephemeral: dict[str, int] = {}  # its ephemeral nodes instead, with their session
         self._just_read: dict[str, Node] = {}
 
     @contextmanager
@@ -75,10 +76,13 @@ class RecordingTree(WrappedTree):
         sequential: bool = False,
         parents: bool = False,
     ) -> str:
+        session_id = self.session_id
         created = await super().create(
             path, data, ephemeral=ephemeral, sequential=sequential, parents=parents
         )
-        if len(self._created) < _CREATED_MAX:
+        if ephemeral and len(self._ephemeral) < _CREATED_MAX:
+            self._ephemeral[created] = session_id
+        elif len(self._created) < _CREATED_MAX:
             self._created[created] = data
         return created
 
@@ -97,6 +101,8 @@ class RecordingTree(WrappedTree):
             return stat
 
     async def delete(self, path: str, version: int) -> None:
+        if self._ephemeral.pop(path, None) == self.session_id:
+            return await self._tree.delete(path, version)
         while True:
             found = await self._read_checked(path, version)
             if found.stat.child_count not in (0, UNKNOWN):

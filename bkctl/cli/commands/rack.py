@@ -253,13 +253,13 @@ async def _check(uri: str, min_racks: int | None, policy_text: str | None) -> No
             policy, min_racks = DefaultPolicy(), 1
         locations = Topology.of(store, settings)
         writable = await store.registration.writable()
-        await _learn(locations, writable)
+        await _learn(locations, learned := set(writable))
         with progress("ledgers", None) as update:
             async for some in all_metadata(store.ledgers, left_out):
-                await _learn(
-                    locations,
-                    {b for _, metadata in some for segment in metadata.segments for b in segment.ensemble},
-                )
+                named = {b for _, metadata in some for segment in metadata.segments for b in segment.ensemble}
+                if not named <= learned:
+                    learned |= named
+                    await _learn(locations, learned)
                 cluster = Cluster(writable, locations.known, hosts=hosts)
                 rows = [row for each in some for row in _violations(*each, policy, cluster, min_racks)]
                 writer.write(rows)

@@ -101,6 +101,7 @@ class ZooKeeperTree(ZooKeeperSession):
     _version_due_s = 0.0  # until then, reads wait for that check
     _multi_read_rejected = False
     _multi_read_count = NODES_MIN
+    _parents_in_flight: frozenset[str] = frozenset()
     _retries = 0  # later requests may overtake one that is retried
 
     async def close(self) -> None:
@@ -232,14 +233,19 @@ class ZooKeeperTree(ZooKeeperSession):
         except NoNodeError:
             if not parents:
                 raise
-        for _ in range(_PARENT_ATTEMPTS_MAX):
+        for attempt in range(_PARENT_ATTEMPTS_MAX):
             # Pipeline the creates, so that other clients have little time to delete a parent before its child
-            # exists.
-            *created, leaf = await asyncio.gather(
-                *map(self._create, ancestors(path)),
-                self._create(path, data, ephemeral=ephemeral, sequential=sequential),
-                return_exceptions=True,
-            )
+            # exists. The first attempt relies on those that concurrent calls have already sent.
+            own = [each for each in ancestors(path) if attempt or each not in self._parents_in_flight]
+            self._parents_in_flight = self._parents_in_flight.union(own)
+            try:
+                *created, leaf = await asyncio.gather(
+                    *map(self._create, own),
+                    self._create(path, data, ephemeral=ephemeral, sequential=sequential),
+                    return_exceptions=True,
+                )
+            finally:
+                self._parents_in_flight = self._parents_in_flight.difference(own)
             for outcome in created:
                 if not isinstance(outcome, str | NodeExistsError | NoNodeError):
                     raise outcome

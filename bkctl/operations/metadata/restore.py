@@ -420,9 +420,12 @@ async def restore_part(
     async with survey_batch(client):
         await log.add_streams(restore_stream, {home: len(ids) for home, ids in ledgers_of.items()})
         done = {step.path for step in log.steps}
-        left = (path for path in single if path not in done)
-        for _, paths in groupby(left, lambda path: order(store.root, path)[0]):
-            await log.add_nodes(restore_single, list(paths))
+        found = await read_current_nodes(
+            store, {path: single[path][0] for path in single if path not in done}
+        )
+        compared = [_plan_step(*single[path], found.pop(path)) for path in list(found)]
+        for _, stage in groupby(compared, lambda step: order(store.root, step.path)[0]):
+            await log.add_nodes(restore_single, list(stage))
     return await add_stream_owners(store, log.steps)
 
 

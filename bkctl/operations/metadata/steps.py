@@ -10,7 +10,7 @@ Invariants:
 """
 
 import socket
-from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field, replace
 
@@ -27,7 +27,7 @@ from bkctl.metadata.scan import read_nodes
 from bkctl.metadata.store import MetadataStore
 from bkctl.operations.metadata.changes import NodeState
 from bkctl.operations.metadata.nodes import NodeSubject
-from bkctl.runtime.tasks import ConcurrentMap
+from bkctl.runtime.tasks import ConcurrentMap, together
 from bkctl.runtime.timestamps import now_ms
 from bkctl.streams.owners import StreamOwner, stream_owners
 from bkctl.types import BookieId, LedgerId, LedgerMetadata, MetadataState
@@ -133,18 +133,20 @@ class StepLog:
         self._progress = progress
 
     async def add_nodes(
-        self, restore: Callable[[str], Awaitable[RestoreStep]], paths: Collection[str]
+        self, restore: Callable[[str], Awaitable[RestoreStep]], compared: Sequence[RestoreStep]
     ) -> None:
-        """Restore single nodes, each after its ancestors."""
+        """Call `restore` for the path of each wanted step, after its ancestors. Keep the other steps."""
 
         async def one(path: str) -> list[RestoreStep]:
             return [await restore(path)]
 
-        start = len(self.steps)
+        start, paths = len(self.steps), [step.path for step in compared if step.wanted]
+        self.steps += (step for step in compared if not step.wanted)
+        self._progress(len(self.steps))
         for depth in sorted({path.count("/") for path in paths}):
             await self._add(one, {path: 1 for path in paths if path.count("/") == depth})
         by_path = {step.path: step for step in self.steps[start:]}
-        self.steps[start:] = [by_path[path] for path in paths]
+        self.steps[start:] = [by_path[step.path] for step in compared]
 
     async def add_streams(
         self, restore: Callable[[str], Awaitable[list[RestoreStep]]], ledger_counts: Mapping[str, int]
@@ -218,11 +220,12 @@ async def _recreate_ledger(
     client: BookKeeper, step: RestoreStep, metadata: LedgerMetadata, *, apply: bool, locked: bool
 ) -> RestoreStep:
     store, ledger_id = client.metadata, step.ledger_id
-    history = await ledger_history(store.tree, store.root, ledger_id)
+    history, found = await together(
+        ledger_history(store.tree, store.root, ledger_id), check_restorable(client, ledger_id, metadata)
+    )
     if step.recorded and step.version < history.current and not metadata.closed:
         reason = "it was not closed then, and it was restored and deleted again; undo its latest deletion"
         return replace(step, obstacle=reason)
-    found = await check_restorable(client, ledger_id, metadata)
     if found.obstacle:
         return replace(step, obstacle=found.obstacle, gone=True)
     if not apply:

@@ -20,7 +20,7 @@ from bkctl.operations.metadata.steps import (
     restore_node,
 )
 from bkctl.operations.metadata.streams import namespace_of, restore_stream_nodes
-from bkctl.runtime.tasks import map_concurrently
+from bkctl.runtime.tasks import map_concurrently, together
 from bkctl.streams.discovery import read_stream
 from bkctl.streams.owners import StreamOwner, owners_in, stream_at
 from bkctl.types import LedgerId
@@ -119,11 +119,17 @@ async def undo(
         return await restore_node(client, step, node, apply=apply) if step.wanted else step
 
     log = StepLog(lambda done: progress(done, total))
-    async with survey_batch(client):
-        await log.add_nodes(undo_node, sorted(single, key=lambda path: path.count("/")))
-        counts = {home: len(record.ledgers_of[home]) for home in homes}
-        await log.add_streams(partial(_undo_stream, client, record, apply=apply), counts)
-    return await add_stream_owners(client.metadata, log.steps)
+
+    async def undo_all() -> None:
+        async with survey_batch(client):
+            await log.add_nodes(undo_node, compared)
+            counts = {home: len(record.ledgers_of[home]) for home in homes}
+            await log.add_streams(partial(_undo_stream, client, record, apply=apply), counts)
+
+    compared = await record.compare(sorted(single, key=lambda path: path.count("/")))
+    _, named = await together(undo_all(), add_stream_owners(client.metadata, compared))
+    streams = {step.path: step.stream for step in named}
+    return [replace(step, stream=streams.get(step.path, step.stream)) for step in log.steps]
 
 
 async def _undo_stream(
