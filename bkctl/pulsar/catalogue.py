@@ -10,6 +10,7 @@ counts as a topic.
 import asyncio
 import heapq
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from functools import partial
 from typing import NamedTuple, Self, TypeVar
 
 from bkctl.errors import CorruptDataError, MetadataLostError, NotFoundError, RefusedError
@@ -29,7 +30,7 @@ from bkctl.pulsar.metadata_roots import MetadataRoot
 from bkctl.pulsar.retention import Retention, decode_retention
 from bkctl.pulsar.unknown_metadata import Decoder, UnknownHandler, UnknownMetadataError, decode_known
 from bkctl.runtime.batches import batched
-from bkctl.runtime.tasks import map_concurrently
+from bkctl.runtime.tasks import ConcurrentMap, map_concurrently, together
 
 _TOPICS = "managed-ledgers"
 _SCHEMAS = "schemas"
@@ -40,6 +41,7 @@ _NO_CLUSTER = "global"  # a pseudo-cluster that stands for all clusters
 _MIGRATION = "pulsar/migration-coordinator/migration"  # the flag of a metadata migration
 _PARENT_DEPTH_MAX = 4  # of the parents of managed ledgers, below _TOPICS
 _READS_AT_ONCE = 128
+_BATCH_BYTES = 128 << 10  # about 1 KiB for a topic with its cursors
 
 T = TypeVar("T")
 
@@ -157,10 +159,9 @@ class Catalogue:
                 for ledger in topic.ledger.ledgers
             }
             if seen.isdisjoint(referenced):
-                for ledger_id in heapq.nlargest(_READS_AT_ONCE, referenced):
-                    if await exists(ledger_id):
-                        found.append(root)
-                        break
+                newest = heapq.nlargest(_READS_AT_ONCE, referenced)
+                if any(await map_concurrently(exists, newest, _READS_AT_ONCE)):
+                    found.append(root)
             seen |= referenced
         return found
 
@@ -194,9 +195,10 @@ class Catalogue:
             if unknown:
                 yield [_unknown_node(root, path) for path in unknown]
             for parent_paths in batched(parents, _READS_AT_ONCE):
-                for batch in batched(await walk.below(parent_paths), _READS_AT_ONCE):
-                    found = await asyncio.gather(*(self._topic_or_error(walk, path) for path in batch))
-                    yield [topic for topic in found if topic is not None]
+                read = partial(self._topic_or_error, walk)
+                async with _in_batches(root.tree, read, await walk.below(parent_paths)) as batches:
+                    async for found in batches:
+                        yield [topic for _, topic in found if topic is not None]
             top = await root.exists(_TOPICS)
             if top is None or top.ctime_ms != created_ms:
                 raise MetadataLostError(f"{root.path}/{_TOPICS} was replaced during the scan")
@@ -273,8 +275,8 @@ class Catalogue:
             walk, waiting = await root.for_walk(_SCHEMAS), [_SCHEMAS]
             while waiting:
                 parents = []
-                for batch in batched(waiting, _READS_AT_ONCE):
-                    for path, node in zip(batch, await asyncio.gather(*map(walk.get, batch)), strict=True):
+                async with _in_batches(root.tree, walk.get, waiting) as batches:
+                    async for path, node in (each async for batch in batches for each in batch):
                         if node is None or node.stat.child_count:
                             parents.append(path)
                         if node is None:
@@ -326,6 +328,20 @@ class Catalogue:
 
     def _decoded(self, decode: Decoder[T], root: MetadataRoot, path: str, node: Node) -> T:
         return decode_known(decode, node.data, f"{root.path}/{path}", self._on_unknown)
+
+
+def _in_batches(
+    tree: MetadataTree, read: Callable[[str], Awaitable[T]], paths: list[str]
+) -> ConcurrentMap[list[str], list[tuple[str, T]]]:
+    """Return the map that reads the paths, with as many batches in flight as the session's window holds."""
+
+    async def read_batch(batch: list[str]) -> list[tuple[str, T]]:
+        return list(zip(batch, await together(*map(read, batch)), strict=True))
+
+    def at_once() -> int:
+        return max(1, tree.pace.window_bytes // _BATCH_BYTES)
+
+    return ConcurrentMap(read_batch, batched(paths, _READS_AT_ONCE), at_once)
 
 
 async def _require_no_topics(root: MetadataRoot) -> None:

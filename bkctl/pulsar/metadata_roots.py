@@ -6,12 +6,13 @@ from contextlib import suppress
 from typing import Self
 
 from bkctl.errors import MetadataAccessError, NoNodeError
-from bkctl.metadata.api import MetadataTree, Node, Stat
+from bkctl.metadata.api import ITEMS_AT_ONCE, MetadataTree, Node, Stat
 from bkctl.metadata.flat_store import Outline, read_outline
 from bkctl.pulsar.unknown_metadata import UnknownMetadataError
+from bkctl.runtime.tasks import map_concurrently
 
 _CHILDREN_MAX = 1_000  # children to examine per top-level node; larger nodes do not hold clusters
-_READS_AT_ONCE = 128  # concurrent reads, which hide the latency of a remote store
+_READ_BYTES = 512  # of a typical node
 
 
 class MetadataRoot:
@@ -30,17 +31,21 @@ class MetadataRoot:
         namespace has only one root, because Pulsar cannot use a chroot there.
         """
         await tree.sync("/")
-        reads = asyncio.Semaphore(_READS_AT_ONCE)
+        reads = asyncio.Semaphore(max(ITEMS_AT_ONCE, tree.pace.window_bytes // _READ_BYTES))
         if tree.is_flat:
             return [cls(tree, "", reads)]
         tops = [f"/{name}" for name in sorted((await tree.children("/"))[0])]
         paths = dict.fromkeys(["", ledgers_root.rpartition("/")[0], *tops])
-        for top in tops:
-            if top in (ledgers_root, "/managed-ledgers"):
-                continue
+
+        async def below(top: str) -> list[str]:
             with suppress(NoNodeError, *([] if complete else [MetadataAccessError])):
                 names, _ = await tree.children(top)
-                paths |= dict.fromkeys(f"{top}/{name}" for name in sorted(names)[:_CHILDREN_MAX])
+                return [f"{top}/{name}" for name in sorted(names)[:_CHILDREN_MAX]]
+            return []
+
+        others = [top for top in tops if top not in (ledgers_root, "/managed-ledgers")]
+        for found in await map_concurrently(below, others, ITEMS_AT_ONCE):
+            paths |= dict.fromkeys(found)
         return [cls(tree, path, reads) for path in paths]
 
     async def for_walk(self, top: str) -> "MetadataRoot":

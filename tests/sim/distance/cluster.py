@@ -144,7 +144,8 @@ class DistantCluster:
                 async with await logs.writer(name) as writer:
                     position = await writer.write(b"record")
                 await logs.commit(name, f"subscriber{number}", position)
-            await self._write_topic(logs.client, number)
+            await self._write_topic(logs.client, f"space{number}/persistent/topic", f"s{number}")
+            await self._write_topic(logs.client, f"space0/persistent/wide-partition-{number}", f"p{number}")
         await self._session.tree.create("/admin/clusters/here", b"{}", parents=True)
 
     async def _write_ledgers(self, kind, offset, logs):
@@ -157,9 +158,9 @@ class DistantCluster:
             await asyncio.gather(*(writer.append(b"entry") for _ in entry_ids))
             await (writer.abort() if kind == "open" else writer.close())
 
-    async def _write_topic(self, client, number):
-        """Write a topic in its own namespace. The first topic also gets another subscription."""
-        name = f"tenant/space{number}/persistent/topic"
+    async def _write_topic(self, client, path, subscription):
+        """Write a topic. The first topic also gets another subscription."""
+        name = f"tenant/{path}"
         owner = made_for("managed-ledger", managed_ledger=name)
         async with await client.create_ledger(custom_metadata=owner) as writer:
             await writer.append(b"message")
@@ -167,7 +168,9 @@ class DistantCluster:
         await create(f"/managed-ledgers/{name}", managed_ledger([], writer.ledger_id))
         first_id = self.words.setdefault("topic_ledger", writer.ledger_id)
         await create(f"/managed-ledgers/{name}/reader", cursor((writer.ledger_id, -1)))
-        await create(f"/managed-ledgers/tenant/space0/persistent/topic/s{number}", cursor((first_id, -1)))
+        await create(
+            f"/managed-ledgers/tenant/space0/persistent/topic/{subscription}", cursor((first_id, -1))
+        )
 
 
 @contextmanager

@@ -81,11 +81,13 @@ async def _why(uri: str, name: str, also: Sequence[str] | None) -> tuple[list[Ro
             )
         positions = CursorPositions(client)
         topics = await find_topics(catalogue.with_handler(errors.append), name, errors.append)
-        found = await asyncio.gather(*(_held(positions, each, retention, errors) for each in topics))
-        registration = client.metadata.registration
-        bookies = (await registration.sets()).registered
-        for topic, rows in zip(topics, found, strict=True):
-            rows += await _unreadable_ledger_row(client.metadata.ledgers, topic, rows, bookies)
+        bookies = (await client.metadata.registration.sets()).registered
+
+        async def rows_of(topic: "Topic") -> list[Row]:
+            rows = await _held(positions, topic, retention, errors)
+            return rows + await _unreadable_ledger_row(client.metadata.ledgers, topic, rows, bookies)
+
+        found = await asyncio.gather(*map(rows_of, topics))
     return [*chain(*found)], errors
 
 
