@@ -8,7 +8,7 @@ from typing import Any
 
 from bkctl.client.ensemble.actions import ActionRunner
 from bkctl.client.ensemble.bookie_watcher import BookieWatcher
-from bkctl.client.read.window import ReadWindow
+from bkctl.client.read.window import DISTANT_S, ReadWindow
 from bkctl.client.settings import ClientSettings
 from bkctl.client.transport.channel import BookieChannel
 from bkctl.client.transport.pool import BookiePool
@@ -35,7 +35,7 @@ from bkctl.quorum.actions import (
     WriteMetadata,
 )
 from bkctl.quorum.missing_replicas import MissingReplicas
-from bkctl.quorum.recovery import LedgerRecovery
+from bkctl.quorum.recovery import LedgerRecovery, RecoveryState
 from bkctl.runtime import running_time
 from bkctl.types import INVALID_ENTRY_ID, BookieId, BookieIndex, EntryId, LedgerId, LedgerMetadata, Versioned
 
@@ -173,18 +173,47 @@ class RecoveryRun:
         self._actions.start(self._check_timeouts())
         self._actions.start(self._check_sources())
         try:
+            started_s = asyncio.get_running_loop().time()
             self._perform(machine.start)
-            return await self._outcome, machine
+            if isinstance(outcome := await self._outcome, RecoveryDone):
+                await self._await_replicas(started_s)
+            return outcome, machine
         finally:
             await self._actions.cancel()
             while self._channels:  # the next attempt restarts each bookie's timeout when it attaches
                 self._channels.popitem()[1].detach(self._ledger_id)
 
+    async def _await_replicas(self, started_s: float) -> None:
+        """Wait for rewrites beyond the ack quorum that are still on the link, so that none is sent twice.
+
+        They cannot need longer than the recovery has taken since `started_s`.
+        """
+        machine, clock = self._machine, asyncio.get_running_loop().time
+        closed_s, timeout_s = clock(), self._settings.add_timeout_ms / 1000
+
+        def is_in_transit(bookie_id: BookieId) -> bool:
+            channel, waited_s = self._channels.get(bookie_id), clock() - closed_s
+            if channel is None or not isinstance(machine.lac_by_bookie.get(bookie_id), int):
+                return False
+            if channel.round_trip_s >= DISTANT_S and waited_s < 2 * channel.round_trip_s:
+                return True
+            return channel.is_congested and (
+                waited_s < timeout_s or channel.are_adds_delayed(closed_s, timeout_s)
+            )
+
+        while clock() - closed_s < closed_s - started_s and any(
+            map(is_in_transit, machine.behind(machine.admitted))
+        ):
+            await asyncio.sleep(_LAGGING_CHECK_S)
+
     # -- add responses (AddSink) -----------------------------------------------------------------
 
     def adds_stored(self, bookie_id: BookieId, first_entry_id: int, last_entry_id: int) -> None:
         """Handle recovery adds that a bookie has stored. Only the bookie's channel calls this."""
-        self._perform(self._machine.stored, bookie_id, first_entry_id, last_entry_id)
+        if self._machine.state is RecoveryState.DONE:  # see `_await_replicas`
+            self._machine.stored(bookie_id, first_entry_id, last_entry_id)
+        else:
+            self._perform(self._machine.stored, bookie_id, first_entry_id, last_entry_id)
 
     def add_failed(self, bookie_id: BookieId, entry_id: int, error: BookKeeperError) -> None:
         """Handle a recovery add that a bookie has rejected. Only the bookie's channel calls this."""

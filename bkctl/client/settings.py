@@ -91,7 +91,7 @@ class ClientSettings(AccessSettings):
     ensemble_changes_max: int | None = None
     """The maximum number of ensemble changes per writer, or None for no limit (maxNumEnsembleChanges)."""
     recovery_window_entries: int = WINDOW_ENTRIES
-    """The number of entries that a recovery reads ahead (recoveryReadBatchSize)."""
+    """The maximum number of entries that a recovery reads ahead (recoveryReadBatchSize)."""
     frame_bytes_max: int = FRAME_BYTES_MAX
     """The maximum size of a request, which should match the bookies' setting (nettyMaxFrameSizeBytes)."""
     outstanding_entries_max: int = _OUTSTANDING_ENTRIES
@@ -112,7 +112,8 @@ class ClientSettings(AccessSettings):
     """The number of batches that are read ahead while iterating over entries.
 
     For any entry sizes, the read-ahead holds at most five times this many batches of `read_batch_bytes`, and
-    this many single entries plus two.
+    this many single entries plus two. Fewer are read on a narrow link. If responses take 10 ms or more, the
+    number grows as far as the measured rate requires, up to eightfold.
     """
 
     placement_policy: str = RACK_AWARE

@@ -10,11 +10,13 @@ Source: upstream LedgerChecker.
 import asyncio
 import enum
 from collections import defaultdict
-from collections.abc import Collection, Sequence
+from collections.abc import AsyncIterator, Collection, Sequence
+from contextlib import asynccontextmanager
 from dataclasses import dataclass, replace
 from functools import partial
 
 from bkctl.client.bookkeeper import BookKeeper
+from bkctl.client.read.window import DISTANT_S
 from bkctl.client.transport.pool import BookiePool
 from bkctl.errors import (
     BookieHandleNotAvailableError,
@@ -41,6 +43,7 @@ LIST_TIMEOUT_MS = 600_000  # the upper limit, for the longest ledgers
 GAPS_KEPT_MAX = 100_000  # in the report of one stripe
 _LIST_MS_PER_ENTRY = 0.02  # added to the read timeout; enough for slow and busy bookies
 _REQUESTS_PER_BOOKIE = 4  # with more in flight, the requests to a busy bookie would keep timing out
+_SHORT_LISTS_PER_BOOKIE, _SHORT_LIST_ENTRIES = 64, 1_024  # at a distance, their time is that of the network
 
 
 def list_timeout_ms(read_timeout_ms: int, entries: int) -> int:
@@ -150,6 +153,23 @@ class ReplicaLister:
         self._turns: defaultdict[BookieId, asyncio.Semaphore] = defaultdict(
             lambda: asyncio.Semaphore(_REQUESTS_PER_BOOKIE)
         )
+        self._short_turns: defaultdict[BookieId, asyncio.Semaphore] = defaultdict(
+            lambda: asyncio.Semaphore(_SHORT_LISTS_PER_BOOKIE)
+        )
+        self._read_share = read_share
+
+    @asynccontextmanager
+    async def _turn(self, bookie_id: BookieId, last_entry_id: int) -> AsyncIterator[None]:
+        """Wait until the bookie may be queried. Its first responses reveal which limit applies."""
+        async with self._turns[bookie_id]:
+            is_short = (
+                last_entry_id < _SHORT_LIST_ENTRIES and bookie_id in self._listing and not self._read_share
+            )
+            if not is_short or self._lists.channel(bookie_id).round_trip_s < DISTANT_S:
+                yield
+                return
+        async with self._short_turns[bookie_id]:
+            yield
 
     async def stored(
         self,
@@ -161,7 +181,7 @@ class ReplicaLister:
     ) -> Availability | DataUnknownError | _Offline | None:
         """Return the bookie's entries, or None if it has all. An unresponsive bookie starts a back-off."""
         clock = asyncio.get_running_loop().time
-        async with self._turns[bookie_id]:
+        async with self._turn(bookie_id, confirmed):
             until_s, why = self._silent.get(bookie_id, (0.0, ""))
             if clock() < until_s:
                 raise RequestTimeoutError(why)
@@ -309,7 +329,7 @@ class LedgerChecker(ReplicaLister):
         """
         if not stripe.entry_count:
             return ()
-        async with self._turns[bookie_id]:
+        async with self._turn(bookie_id, stripe.last):
             try:
                 stored = await self._list(ledger_id, metadata, EntryId(stripe.last), bookie_id)
             except (*NEGATIVE, WriteOnReadOnlyBookieError):

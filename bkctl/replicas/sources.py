@@ -32,6 +32,7 @@ class SegmentReader:
         self.batch_entries = max(1, min(BATCH_ENTRIES_MAX, _BATCH_BYTES // self.entry_bytes))
         # Whatever the mean, a single entry may fill a frame.
         self.batch_bytes_max = min(FRAME_BYTES_MAX, metadata.length) if metadata.closed else FRAME_BYTES_MAX
+        self._is_small = metadata.closed and metadata.length <= _BATCH_BYTES
         self._copier = copier
         self._schedule = RoundRobinSchedule.of(metadata)
         self._bookies = {BookieIndex(i): b for i, b in enumerate(segment.ensemble) if b in registered}
@@ -48,7 +49,7 @@ class SegmentReader:
         `failed` and are not asked again.
         """
         request = self.ledger_id, self.digester, self._schedule, self._bookies, entry_ids, failed
-        if entry_ids[0] in (found := await self._copier.read(*request)):
+        if entry_ids[0] in (found := await self._copier.read(*request, is_small=self._is_small)):
             return Salvage(found, [], [])
         salvage = await self._copier.salvage(*request)
         return salvage if entry_ids[0] in salvage.decided else None

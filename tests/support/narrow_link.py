@@ -79,6 +79,7 @@ class DistantCluster(FakeCluster):
 
     Attributes:
         intakes: A further bottleneck for the requests to a slow bookie.
+        outlets: The same for its responses.
         hung_ledgers: The ledgers whose adds get no response.
         handshake_round_trips: What a new connection needs, which is more with TLS.
     """
@@ -87,6 +88,7 @@ class DistantCluster(FakeCluster):
         super().__init__(count)
         self.up, self.down = (Direction(mbit_per_s, rtt_ms / 2000, is_fair) for _ in range(2))
         self.intakes: dict[BookieId, Direction] = {}
+        self.outlets: dict[BookieId, Direction] = {}
         self.hung_ledgers: set[int] = set()
         self.handshake_round_trips = 1
         self.connections: list[Connection] = []
@@ -152,6 +154,12 @@ class _DistantConnection(Connection):
             self._arrive()
 
     def _respond(self, data: bytes) -> None:
+        if data and (outlet := self._cluster.outlets.get(self._bookie_id)) is not None:
+            outlet.send(data, self._send_down)
+        else:
+            self._send_down(data)
+
+    def _send_down(self, data: bytes) -> None:
         if data:
             self._cluster.down.send(data, super()._respond)
 

@@ -8,10 +8,10 @@ from typing import TypeVar
 from bkctl.runtime.rate_window import RateWindow, Ticket
 
 DISTANT_S = 0.01  # with a shorter round trip, a few requests in flight keep a client busy
-_INITIAL_BYTES, _BYTES_MIN = 2 << 20, 256 << 10
+_INITIAL_BYTES, _BYTES_MIN = 1 << 20, 256 << 10
 _BYTES_MAX = 1 << 30  # the callers bound their memory
 _QUEUE_S = 1.0  # well below the timeouts of other requests on the link, such as a session's heartbeats
-_TOLERANCE = 2.0
+_TOLERANCE = 1.25  # low, because even the least latency may consist mostly of a transfer
 
 T = TypeVar("T")
 
@@ -28,8 +28,8 @@ class ReadWindow(RateWindow):
         """The bytes in flight that keep the link to distant bookies busy, or 0 for near ones."""
         if self.least_latency_s < DISTANT_S:
             return 0
-        travel_s = _TOLERANCE * self.least_latency_s
-        return int(self.size * travel_s / (travel_s + _QUEUE_S))
+        bytes_per_s = self.size / (_TOLERANCE * self.least_latency_s + _QUEUE_S)
+        return int(2 * self.least_latency_s * bytes_per_s)  # twice, so that a higher rate can show
 
     def track(
         self, read: asyncio.Task[T], expected_bytes: int, size_of: Callable[[T], int] | None = None

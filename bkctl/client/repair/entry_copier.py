@@ -32,6 +32,7 @@ from bkctl.quorum.lac import NEGATIVE
 from bkctl.quorum.reads import ids_on, write_sets
 from bkctl.quorum.schedule import RoundRobinSchedule
 from bkctl.runtime import running_time
+from bkctl.runtime.tasks import for_each
 from bkctl.types import INVALID_ENTRY_ID, BookieId, BookieIndex, EntryId, LedgerId
 
 BATCH_ENTRIES_MAX = 1_000
@@ -78,12 +79,14 @@ class EntryCopier:
         sources: Mapping[BookieIndex, BookieId],
         entry_ids: Sequence[EntryId],
         failed: set[BookieId],
+        *,
+        is_small: bool = False,
     ) -> dict[EntryId, bytes]:
         """Read a batch of entries of one segment, and return those that pass digest verification.
 
         The result may be partial. If it lacks the first entry, no source can currently provide that entry.
         Reads are spread over the sources. Bookies in `failed` are skipped, and a bookie that does not respond
-        is added to it.
+        is added to it. With `is_small`, the entries are known to fit into a batch, and are requested at once.
         """
         found: dict[EntryId, bytes] = {}
         quarantined, first = self._chooser.quarantined(), entry_ids[0]
@@ -92,7 +95,24 @@ class EntryCopier:
             turn = (source[0] + ledger_id + first) % schedule.ensemble_size
             return source[1] in quarantined, self._reads_in_flight[source[1]], turn
 
-        for index, bookie_id in sorted(sources.items(), key=rank):
+        async def read_from(bookie_id: BookieId, wanted: list[EntryId]) -> None:
+            self._reads_in_flight[bookie_id] += 1
+            try:
+                channel = self._pool.channel(bookie_id, replication=True)
+                found.update(await _SourceRead(channel, ledger_id, digester).read(wanted, is_small=is_small))
+            except BookKeeperError as error:
+                log.info("replicas of ledger %d: %s", ledger_id, error)
+                failed.add(bookie_id)
+            finally:
+                self._reads_in_flight[bookie_id] -= 1
+
+        ranked = sorted(sources.items(), key=rank)
+        if is_small and schedule.striped:
+            usable = [index for index, bookie_id in ranked if bookie_id not in failed]
+            chosen = [[index for index in usable if index in each][:1] for each in write_sets(schedule)]
+            shares = {sources[index]: ids for index in usable if (ids := ids_on(index, chosen, entry_ids))}
+            await for_each(lambda share: read_from(*share), shares.items(), schedule.ensemble_size)
+        for index, bookie_id in ranked:
             if len(found) == len(entry_ids):
                 break
             wanted = ids_on(index, write_sets(schedule), [*filterfalse(found.__contains__, entry_ids)])
@@ -100,16 +120,7 @@ class EntryCopier:
                 continue
             if first in found and sum(map(len, found.values())) >= BATCH_BYTES:
                 break
-            self._reads_in_flight[bookie_id] += 1
-            try:
-                channel = self._pool.channel(bookie_id, replication=True)
-                found |= await _SourceRead(channel, ledger_id, digester).read(wanted)
-            except BookKeeperError as error:
-                log.info("replicas of ledger %d: %s", ledger_id, error)
-                failed.add(bookie_id)
-                continue
-            finally:
-                self._reads_in_flight[bookie_id] -= 1
+            await read_from(bookie_id, wanted)
         return found
 
     async def salvage(
@@ -170,9 +181,14 @@ class EntryCopier:
 
     async def last_entry_id(self, bookie_id: BookieId, ledger_id: LedgerId) -> EntryId:
         """Return the unverified id of a bookie's last entry, or -1 if it returns none."""
+        sent_s, timeout_s = asyncio.get_running_loop().time(), self._settings.read_timeout_ms / 1000
         try:
-            async with running_time.timeout(self._settings.read_timeout_ms / 1000):  # including the connect
-                body = await self._pool.channel(bookie_id, replication=True).read_last(ledger_id)
+            channel = self._pool.channel(bookie_id, replication=True)
+            # This timeout includes the time to connect.
+            async with running_time.timeout(
+                timeout_s, extend=lambda: channel.is_response_delayed(sent_s, timeout_s)
+            ):
+                body = await channel.read_last(ledger_id)
             return EntryId(read_header(body).entry_id)
         except (BookKeeperError, TimeoutError):
             return INVALID_ENTRY_ID
@@ -240,7 +256,7 @@ class _SourceRead:
         self._ledger_id = ledger_id
         self._digester = digester
 
-    async def read(self, entry_ids: Sequence[EntryId]) -> dict[EntryId, bytes]:
+    async def read(self, entry_ids: Sequence[EntryId], *, is_small: bool = False) -> dict[EntryId, bytes]:
         """Return some intact entries, which include the first one if the bookie has it.
 
         Raises:
@@ -249,6 +265,8 @@ class _SourceRead:
         batch = await read_batch(self._channel, self._ledger_id, entry_ids, BATCH_BYTES)
         if found := self._intact(entry_ids, batch):
             return found
+        if is_small:
+            return await self._read(entry_ids)
         if found := await self._read(entry_ids[:1]):
             return found | await self._read_following(found[entry_ids[0]], entry_ids[1:])
         results = await self.examine(entry_ids[1:SINGLE_READS]) if len(entry_ids) > 1 else {}

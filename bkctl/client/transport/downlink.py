@@ -29,6 +29,7 @@ class Downlink:
         self._interval_end_s = -inf
         self._interval_bytes = 0
         self._reached_s: dict[str, float] = {}
+        self._slow_s: dict[str, float] = {}  # when each bookie last left the link underused
 
     def record_round_trip(self, took_s: float) -> None:
         # A coarse clock may measure 0, which must not mean "unknown".
@@ -48,7 +49,7 @@ class Downlink:
         """Return whether the link limits a late read. If not, the caller must try another replica."""
         since_s = now_s - _RECENT_S
         recent = [each for each in self._intervals if each[0] + _INTERVAL_S > since_s]
-        if not recent:
+        if not recent or self._slow_s.get(bookie_id, -inf) > since_s:
             return False
         if (measured_s := now_s - recent[0][0]) < _INTERVAL_S:  # the link was idle until a moment ago
             return True
@@ -56,7 +57,7 @@ class Downlink:
         bytes_per_s = received.total() / measured_s
         if SLOW_FACTOR * bytes_per_s < self._capacity_bytes_per_s:
             # The other replica restores the estimate, unless the link itself has become slower.
-            self._capacity_bytes_per_s = bytes_per_s
+            self._capacity_bytes_per_s, self._slow_s[bookie_id] = bytes_per_s, now_s
             return False
         # A full link either keeps the order of the responses, or gives each connection a similar share.
         return not any(

@@ -31,7 +31,7 @@ from bkctl.types import BookieId, LedgerId
 _ERRORS_MAX = 20
 _BAD_RANGES_MAX = 1_000
 _CHECKS_AT_ONCE = 16
-_LEDGERS_AT_ONCE = 32  # in a verification
+_LEDGERS_AT_ONCE = 64  # in a verification
 _LAG_S = 5.0  # how far a slow bookie of an open ledger may be behind the others
 
 

@@ -1,5 +1,6 @@
 """`bkctl ledger read` and `tail`: print the entries of a ledger."""
 
+import itertools
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import aclosing, contextmanager, suppress
 from typing import TYPE_CHECKING, Annotated
@@ -43,6 +44,7 @@ if TYPE_CHECKING:
     from bkctl.client.reader import LedgerReader
 
 _BUSY_S = 0.25  # a writer that adds nothing for this long counts as idle
+_UNCONFIRMED_AT_ONCE = 8  # their sizes are unknown
 
 RangeArgument = Annotated[
     str,
@@ -230,29 +232,32 @@ async def _print_with_unconfirmed(
     reader: "LedgerReader", wanted: LedgerRange, sink: Sink, *, end_known: bool
 ) -> None:
     """Print entries up to the first that no bookie has. Raises NoSuchEntryError if that one was requested."""
+    from bkctl.runtime.tasks import ConcurrentMap
+
     end = reader.last_add_confirmed
     confirmed = end if wanted.last is None else EntryId(min(end, wanted.last))
     if wanted.first <= confirmed:
         await _print_range(reader, wanted.first, confirmed, sink)
     sink.entries.confirmed = False
     next_id = max(wanted.first, end + 1)
-    while not sink.full and (wanted.last is None or next_id <= wanted.last):
-        try:
-            (entry,) = await reader.read_unconfirmed(EntryId(next_id), EntryId(next_id))
-            sink.write([next_id], [entry.payload])
-        except (NoSuchEntryError, NoSuchLedgerError):  # a bookie knows a ledger only after its first add
-            if wanted.last is not None:
-                raise
-            break
-        except (DataUnknownError, BookieHandleNotAvailableError):
-            if wanted.last is not None or end_known or next_id == wanted.first:
-                raise
-            note(
-                f"ledger {reader.ledger_id} may have entries after {next_id - 1} on bookies that are down or"
-                f" have lost data; see 'bkctl ledger diagnose {reader.ledger_id}'"
-            )
-            break
-        next_id += 1
+    entry_ids = itertools.count(next_id) if wanted.last is None else range(next_id, wanted.last + 1)
+    try:
+        async with ConcurrentMap(
+            lambda n: reader.read_unconfirmed(n, n), entry_ids, _UNCONFIRMED_AT_ONCE
+        ) as reads:
+            while not sink.full and (found := await anext(reads, None)):
+                sink.write([next_id], [found[0].payload])
+                next_id += 1
+    except (NoSuchEntryError, NoSuchLedgerError):  # a bookie knows a ledger only after its first add
+        if wanted.last is not None:
+            raise
+    except (DataUnknownError, BookieHandleNotAvailableError):
+        if wanted.last is not None or end_known or next_id == wanted.first:
+            raise
+        note(
+            f"ledger {reader.ledger_id} may have entries after {next_id - 1} on bookies that are down or"
+            f" have lost data; see 'bkctl ledger diagnose {reader.ledger_id}'"
+        )
     sink.end()
 
 
