@@ -16,17 +16,17 @@ from typing import NamedTuple, TypeVar
 
 from bkctl.errors import NoNodeError
 from bkctl.metadata.api import MetadataTree, Node, Stat
+from bkctl.runtime.rate_window import RateWindow
 from bkctl.runtime.tasks import ConcurrentMap
 
 T = TypeVar("T")
 R = TypeVar("R")
 
 WINDOW_BYTES_MAX = 2 << 20
-_WINDOW_BYTES_FIRST = 512 << 10  # less than a second at 5 Mbit/s
+_WINDOW_BYTES_FIRST = 472 << 10  # less than a second at 5 Mbit/s
 _WINDOW_BYTES_MIN = 40 << 10  # slightly less than a batch of ledgers
 _CONSUMED_BYTES_PER_S = 64 << 20  # no caller is faster, so a nearby store needs only the smallest window
-_TOLERANCE = 1.125  # in round-trip times; a later response has waited in a queue
-_SAMPLES = 4
+_TOLERANCE, _QUEUE_S = 1.3, 0.001  # a response is late after so many round-trip times and seconds
 
 _BATCH_NODES, _BATCH_BYTES = 128, 128 << 10
 _NODE_OVERHEAD_BYTES = 128  # its path and its `Stat`
@@ -45,24 +45,31 @@ def report_progress(nodes: int, text: str = "") -> None:
 class Pace:
     """The round-trip time of a session, and the window of its scans.
 
-    The window doubles in each round trip while responses arrive promptly. Otherwise it shrinks to what the
-    measured rate delivers in one round trip, plus about one request. A transfer to bookies keeps a queue to
-    fill its link, but a scan must not, because the other clients of the store would wait in it.
+    The window grows while responses arrive promptly, and otherwise shrinks, down to one request. It allows
+    only a short queue, because the other clients of the store would wait in it, and it never accepts a
+    longer response time as normal.
 
     Attributes:
-        requested_bytes: The expected size of all outstanding responses to scans.
         responded_s: The event loop's time of the latest response that was measured.
     """
 
     def __init__(self) -> None:
-        self.requested_bytes = 0
         self.responded_s = -math.inf
         self._has_driver_samples = False
         self._round_trip_s = math.inf
-        self._window_bytes = _WINDOW_BYTES_FIRST
-        self._adjustments = 0
-        self._samples_s: list[float] = []  # of requests that were sent after the last adjustment
-        self._received_bytes = 0  # since then
+        self._window = RateWindow(
+            _WINDOW_BYTES_FIRST,
+            0,
+            WINDOW_BYTES_MAX - _WINDOW_BYTES_MIN,
+            queue_s=_QUEUE_S,
+            tolerance=_TOLERANCE,
+            patience_s=math.inf,
+        )
+
+    @property
+    def requested_bytes(self) -> int:
+        """The expected size of all outstanding responses to scans."""
+        return self._window.in_flight
 
     @property
     def round_trip_s(self) -> float:
@@ -71,8 +78,9 @@ class Pace:
 
     @property
     def window_bytes(self) -> int:
+        """The bytes that may be on their way, plus those of the response that is being received."""
         useful = self._round_trip_s * _CONSUMED_BYTES_PER_S
-        return int(max(_WINDOW_BYTES_MIN, min(self._window_bytes, useful)))
+        return int(min(self._window.size, useful)) + _WINDOW_BYTES_MIN
 
     def record_response(self, elapsed_s: float) -> None:
         """Record the response time of any request."""
@@ -82,36 +90,33 @@ class Pace:
 
     def restart(self) -> None:
         """Measure anew, because the next connection may lead to another server."""
-        self._round_trip_s, self._window_bytes = math.inf, min(self.window_bytes, _WINDOW_BYTES_FIRST)
+        self._round_trip_s, self._window.size = math.inf, min(self._window.size, _WINDOW_BYTES_FIRST)
 
     async def measure(self, request: Awaitable[tuple[R, int]], expected_bytes: int) -> R:
         """Await a request, which returns a result and its size, and adjust the window."""
         loop = asyncio.get_running_loop()
-        sent_s, adjustments = loop.time(), self._adjustments
-        self.requested_bytes += expected_bytes
+        sent_s = loop.time()
+        ticket = self._window.start(expected_bytes, sent_s)
         try:
             result, size_bytes = await request
-        finally:
-            self.requested_bytes -= expected_bytes
-        self._received_bytes += max(size_bytes, _REQUEST_BYTES_MIN)
+        except BaseException:
+            self._window.cancel(ticket)
+            raise
         elapsed_s = loop.time() - sent_s
         if not self._has_driver_samples:  # otherwise only those count, because a wrapper may have a cache
             self.responded_s = loop.time()
             if self._round_trip_s == math.inf:
                 self._round_trip_s = elapsed_s
-        if adjustments == self._adjustments:
-            self._samples_s.append(elapsed_s)
-            if len(self._samples_s) == _SAMPLES or not self.requested_bytes:
-                self._adjust(min(self._samples_s))  # jitter delays some responses, but a queue delays all
+        if elapsed_s < self._round_trip_s / 2:  # it came from a cache
+            self._window.cancel(ticket)
+            return result
+        size_bytes = max(size_bytes, _REQUEST_BYTES_MIN)
+        # Jitter delays some responses and a queue delays all, so each one removes only its own part.
+        least_bytes = self._window.size - size_bytes
+        self._window.least_latency_s = self._round_trip_s
+        self._window.finish(ticket, loop.time(), size_bytes)
+        self._window.size = max(self._window.size, least_bytes)
         return result
-
-    def _adjust(self, elapsed_s: float) -> None:
-        window, prompt_s = self.window_bytes, self._round_trip_s * _TOLERANCE
-        wanted = 2 * window if elapsed_s <= prompt_s else window * prompt_s / elapsed_s + _WINDOW_BYTES_MIN
-        # A window that is not in use has not been shown to fit, so it does not grow.
-        self._window_bytes = int(min(wanted, max(window, 2 * self._received_bytes), WINDOW_BYTES_MAX))
-        self._adjustments += 1
-        self._samples_s, self._received_bytes = [], 0
 
 
 class Listing(NamedTuple):

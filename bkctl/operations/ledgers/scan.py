@@ -1,7 +1,8 @@
 """Reads the metadata of all ledgers, and reports the ledgers and nodes that have to be skipped."""
 
 import shlex
-from collections.abc import AsyncGenerator, AsyncIterator, Mapping
+from collections.abc import AsyncGenerator, Mapping
+from contextlib import aclosing
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -46,13 +47,14 @@ class SkipReport:
 
 async def all_metadata(
     ledgers: "LedgerManager", skipped: SkipReport
-) -> AsyncIterator[list[tuple[LedgerId, LedgerMetadata]]]:
+) -> AsyncGenerator[list[tuple[LedgerId, LedgerMetadata]]]:
     """Yield the metadata of every readable ledger in groups, in ascending order of their ids."""
-    async for group in ledgers.scan(skipped.stray):
-        for ledger_id, found in group:
-            if isinstance(found, MetadataSerializationError):
-                skipped.note(f"ledger {ledger_id}: {found}")
-        yield [(ledger_id, found) for ledger_id, found in group if isinstance(found, LedgerMetadata)]
+    async with aclosing(ledgers.scan(skipped.stray)) as groups:
+        async for group in groups:
+            for ledger_id, found in group:
+                if isinstance(found, MetadataSerializationError):
+                    skipped.note(f"ledger {ledger_id}: {found}")
+            yield [(ledger_id, found) for ledger_id, found in group if isinstance(found, LedgerMetadata)]
 
 
 class AgeLimit(NamedTuple):
@@ -160,10 +162,11 @@ async def select_ledgers(
     """Yield the ledgers that match the filter, in groups."""
     checked = 0
     with report_step(progress, "ledgers", None) as update:
-        async for group in all_metadata(ledgers, skipped):
-            yield [each for each in group if wanted.matches(each[1])]
-            checked += len(group)
-            update(checked, f"{checked:,} checked")
+        async with aclosing(all_metadata(ledgers, skipped)) as groups:
+            async for group in groups:
+                yield [each for each in group if wanted.matches(each[1])]
+                checked += len(group)
+                update(checked, f"{checked:,} checked")
 
 
 async def count_ledgers(

@@ -113,7 +113,7 @@ async def test_scans_yield_while_the_store_is_slow(rtt_s: float, scans: int) -> 
         await asyncio.sleep(30 * rtt_s)
         assert max(tree.backlogs_s) < (scans + 2) * batch_s
         tree.bytes_per_s = math.inf
-        await asyncio.sleep(8 * rtt_s)
+        await asyncio.sleep(10 * rtt_s)
         assert tree.pace.window_bytes == fast_bytes
         for task in tasks:
             task.cancel()
@@ -177,13 +177,16 @@ async def test_full_parents_after_nearly_empty_ones_do_not_flood_a_narrow_link()
     assert max(tree.backlogs_s) < 1
 
 
-@pytest.mark.parametrize("ending", ["closed", "outage", "replaced"])
+@pytest.mark.parametrize("ending", ["closed", "dropped", "outage", "replaced"])
 async def test_an_incomplete_scan_leaves_no_task_and_never_seems_complete(ending: str) -> None:
     tree = await distant()
     groups = with_ledgers(tree, range(0, 100_000, 500)).scan()
     await anext(groups)
     if ending == "closed":
         await groups.aclose()
+    elif ending == "dropped":
+        del groups
+        await asyncio.sleep(0.001)
     else:
         await asyncio.sleep(100)  # the listing is complete by then
         tree.suspend() if ending == "outage" else await tree.set(f"{ROOT}/INSTANCEID", b"new", ANY_VERSION)

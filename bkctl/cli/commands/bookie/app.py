@@ -475,20 +475,25 @@ async def _show(uri: str, text: str) -> Row:
     from bkctl.cli.commands.bookie.admin import describe_running_bookie
     from bkctl.client.bookkeeper import BookKeeper
     from bkctl.formats import bookie_id as bookie_id_format
+    from bkctl.runtime.tasks import together
 
     bookie_id = bookie_id_format.parse(text)
     async with await BookKeeper.connect(uri) as client:
         store = client.metadata
-        cookie = await store.cookies.read(bookie_id)
-        if not (found := await listing.list_bookies(store, bookie_id)):
+        cookie, found = await together(store.cookies.read(bookie_id), listing.list_bookies(store, bookie_id))
+        if not found:
             raise NotFoundError(f"no bookie {bookie_id}; see 'bkctl bookie list'")
         row = _row(found[0])
-        if row["state"] != "lost":
+
+        async def add_space() -> None:
             try:
                 row["total_bytes"], row["free_bytes"] = await client.pool.channel(bookie_id).bookie_info()
             except BkctlError as error:
                 row["error"] = str(error)
-            row |= await describe_running_bookie(store, bookie_id)
+
+        if row["state"] != "lost":
+            _, described = await together(add_space(), describe_running_bookie(store, bookie_id))
+            row |= described
         if cookie is not None:
             value = cookie.value
             row["cookie"] = {

@@ -143,12 +143,13 @@ async def _list(
             if wanted.selects_all and test is None and writer.needs_only("ledger_id"):
                 with report_step(events, "ledgers", None) as update:
                     listed = 0
-                    async for ledger_ids in store.ledgers.ranges(skipped.stray):
-                        writer.write({"ledger_id": ledger_id} for ledger_id in ledger_ids)
-                        listed += len(ledger_ids)
-                        update(listed, f"{listed:,}")
-                        if writer.full:
-                            break
+                    async with aclosing(store.ledgers.ranges(skipped.stray)) as batches:
+                        async for ledger_ids in batches:
+                            writer.write({"ledger_id": ledger_id} for ledger_id in ledger_ids)
+                            listed += len(ledger_ids)
+                            update(listed, f"{listed:,}")
+                            if writer.full:
+                                break
             else:
                 streams = await stream_owners(store.tree, store.root)
                 row = brief_ledger_row if writer.needs_only(*_BRIEF_KEYS) else _full_row
