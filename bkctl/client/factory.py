@@ -40,7 +40,8 @@ def configure_process(*sources: "AccessSettings | None") -> None:
     """Set the credentials and the placement of all clients that this process builds from now on.
 
     Credentials come from the first source that enables TLS or authentication. If that has no admin token, the
-    first token applies. Placement comes from the first source that sets a placement key.
+    first token applies. Placement comes from the first source that sets a placement key, and ZooKeeper's rate
+    limit from the first that has one.
     Without sources, the process is anonymous, uses the default policy, and has no proxy.
 
     Raises:
@@ -69,6 +70,7 @@ def _merged(sources: "list[AccessSettings]") -> "ClientConf":
     access = replace(
         access,
         admin_token=next((each.admin_token for each in (access, *sources) if each.admin_token), ""),
+        zk_requests_per_s=next((each.zk_requests_per_s for each in sources if each.zk_requests_per_s), 0.0),
     )
     default = placement_of(ClientConf())
     placements = (placement_of(client_conf_of(each)) for each in sources)
@@ -270,4 +272,6 @@ def _access(settings: "ClientSettings | None") -> "AccessSettings | None":
         return configured
     if configured is None or has_store_settings(settings):
         return settings
+    if settings.zk_requests_per_s:
+        configured = replace(configured, zk_requests_per_s=settings.zk_requests_per_s)
     return replace(configured, proxy_url=settings.proxy_url) if settings.proxy_url else configured

@@ -78,7 +78,7 @@ class Pace:
 
     @property
     def window_bytes(self) -> int:
-        """The bytes that may be on their way, plus those of the response that is being received."""
+        """The bytes that may be in transit, plus those of the response that is being received."""
         useful = self._round_trip_s * _CONSUMED_BYTES_PER_S
         return int(min(self._window.size, useful)) + _WINDOW_BYTES_MIN
 

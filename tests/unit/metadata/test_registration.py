@@ -17,7 +17,7 @@ from bkctl.formats import cookie as cookie_format
 from bkctl.formats import service_info
 from bkctl.formats.service_info import BOOKIE_RPC, BookieServiceInfo, Endpoint
 from bkctl.metadata import outage
-from bkctl.metadata.api import ANY_VERSION, CreateOp, DeleteOp, Node, Watcher
+from bkctl.metadata.api import ANY_VERSION, CreateOp, DeleteOp, Node, Watcher, is_urgent
 from bkctl.metadata.cookies import CookieManager
 from bkctl.metadata.drivers.memory import MemoryTree
 from bkctl.metadata.registration import BookieSets, RegistrationClient, RegistrationManager
@@ -32,6 +32,40 @@ INFO = BookieServiceInfo((Endpoint("bookie", "host-a", 3181, BOOKIE_RPC),))
 
 def sets(writable: str = "", readonly: str = "") -> BookieSets:
     return BookieSets(frozenset(map(BookieId, writable.split())), frozenset(map(BookieId, readonly.split())))
+
+
+async def test_no_request_of_a_registration_waits_for_the_rate_limit() -> None:
+    urgencies = set()
+
+    class Recording(MemoryTree):
+        async def _request(self) -> None:
+            urgencies.add(is_urgent.get())
+            await super()._request()
+
+    tree = Recording((await cluster())[0])
+    await tree.open()
+    manager = RegistrationManager(tree, ROOT)
+    await manager.register(A, INFO, readonly=False)
+    await manager.to_readonly()
+    tree.expire_session()
+    await tree.reopen()
+    await asyncio.sleep(5)
+    assert not manager.missing
+    await manager.unregister()
+    assert (urgencies, is_urgent.get()) == ({True}, False)
+
+
+async def test_a_bulk_read_reports_each_registration_separately() -> None:
+    _, tree = await cluster()
+    await tree.create(f"{ROOT}/available/{A}", b"\xff")
+    await tree.create(f"{ROOT}/available/readonly/{B}", service_info.encode(INFO))
+    found = await RegistrationClient(tree, ROOT).service_infos([BookieId("gone"), B, A])
+    assert [*map(type, found.values())] == [
+        BookieHandleNotAvailableError,
+        BookieServiceInfo,
+        CorruptDataError,
+    ]
+    assert found[B] == INFO
 
 
 async def test_a_bookie_is_found_by_its_registration() -> None:

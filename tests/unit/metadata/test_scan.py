@@ -4,7 +4,7 @@ import asyncio
 import math
 import random
 from collections.abc import Iterable, Sequence
-from contextlib import aclosing
+from contextlib import ExitStack, aclosing
 
 import pytest
 
@@ -15,6 +15,7 @@ from bkctl.formats.ledger_path import HYBRID_BOUNDARY, ManagerType, ledger_paths
 from bkctl.metadata.api import ANY_VERSION, CreateOp, Node, Stat, Watcher
 from bkctl.metadata.drivers.memory import MemoryStore, MemoryTree
 from bkctl.metadata.ledgers import LedgerManager
+from bkctl.metadata.migration_guard import MigrationGuard
 from bkctl.metadata.scan import WINDOW_BYTES_MAX, list_children, read_nodes, scan_nodes, size_of
 from bkctl.metadata.tree_walk import TreeWalk
 from tests.unit.metadata.world import METADATA, ROOT, cluster
@@ -194,6 +195,25 @@ async def test_an_incomplete_scan_leaves_no_task_and_never_seems_complete(ending
             async for _ in groups:
                 pass
     assert (asyncio.all_tasks(), tree.pace.requested_bytes) == ({asyncio.current_task()}, 0)
+
+
+@pytest.mark.parametrize("event", ["none", "read", "reconnect", "end"])
+async def test_a_node_that_opening_has_read_ahead_is_used_once_on_the_same_connection(event: str) -> None:
+    tree = await distant()
+    guard = MigrationGuard(tree, ROOT)
+    with ExitStack() as block:
+        block.enter_context(guard.reading_ahead(LEDGER))
+        await guard.open()
+        await tree.set(LEDGER, b"new", ANY_VERSION)
+        if event == "read":
+            await guard.get(LEDGER)
+        elif event == "reconnect":
+            tree.suspend()
+            tree.resume()
+        elif event == "end":
+            block.close()
+        assert ((await guard.get(LEDGER)).data == b"new") == (event != "none")
+    await guard.close()
 
 
 @pytest.mark.parametrize("levels", [1, 3, 5])

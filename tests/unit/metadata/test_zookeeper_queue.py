@@ -7,11 +7,14 @@ from functools import partial
 
 import pytest
 
+from bkctl.client.factory import configure_process
+from bkctl.config.security import ClientConf, SecuritySettings
 from bkctl.metadata.api import urgently
 from bkctl.metadata.drivers.zookeeper import ZooKeeperTree
 from bkctl.runtime import running_time
 from bkctl.runtime.tasks import cancel
-from bkctl.security.zookeeper_access import ZooKeeperAccess
+from bkctl.security.credentials import process_access
+from bkctl.security.zookeeper_access import ZooKeeperAccess, zookeeper_access
 from tests.unit.metadata.fake_zookeeper import FakeZooKeeper, fake_zookeeper
 
 EXISTS, GET, SYNC, NO_NODE, THROTTLED = 3, 4, 9, -101, -127
@@ -54,6 +57,14 @@ async def test_an_urgent_request_overtakes_those_that_wait_for_the_rate_limit() 
         await cancel(waiting)
 
 
+def test_the_rate_limit_of_a_bookie_without_credentials_applies_to_its_process() -> None:
+    try:
+        configure_process(ClientConf(), SecuritySettings(zk_requests_per_s=2.5))
+        assert zookeeper_access(process_access()).requests_per_s == 2.5
+    finally:
+        configure_process()
+
+
 @pytest.mark.system
 async def test_a_wait_for_the_rate_limit_is_not_a_timeout() -> None:
     async with session(rate=10, timeout_ms=3_000) as (server, tree):
@@ -77,3 +88,11 @@ async def test_a_timeout_counts_from_the_latest_progress() -> None:
         async with running_time.Timeout(10, lambda: min(clock(), 25)):
             await asyncio.sleep(100)
     assert clock() == pytest.approx(35)
+
+
+async def test_a_ping_that_waits_behind_other_responses_is_not_overdue() -> None:
+    async with session() as (_, tree):
+        is_outstanding = tree._client._connection.ping_outstanding
+        is_outstanding.set()
+        await tree.exists("/a")
+        assert not is_outstanding.is_set()

@@ -9,7 +9,7 @@ from contextlib import suppress
 
 import pytest
 
-from bkctl.runtime.tasks import ConcurrentMap, for_each, map_concurrently, run_all
+from bkctl.runtime.tasks import ConcurrentMap, for_each, map_concurrently, run_all, together
 
 pytestmark = pytest.mark.instant
 
@@ -141,3 +141,15 @@ async def test_a_service_that_awaits_a_cancelled_future_does_not_stop_the_others
 
     await run_all([interrupted(), other()])
     assert finished == ["other"]
+
+
+@pytest.mark.instant
+async def test_steps_that_run_together_report_the_error_of_the_earliest() -> None:
+    async def fail(delay_s: int) -> None:
+        await asyncio.sleep(delay_s)
+        raise ValueError(delay_s)
+
+    assert await together(asyncio.sleep(2, "a"), asyncio.sleep(1, "b")) == ("a", "b")
+    with pytest.raises(ValueError, match="2"):
+        await together(fail(2), fail(1), asyncio.sleep(100))
+    assert (asyncio.get_running_loop().time(), len(asyncio.all_tasks())) == (4, 1)
