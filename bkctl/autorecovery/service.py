@@ -32,6 +32,7 @@ from bkctl.errors import BkctlError
 from bkctl.formats.underreplication import Check
 from bkctl.metadata.store import MetadataStore
 from bkctl.replicas.checker import LedgerChecker
+from bkctl.runtime.rate_limiter import RateLimiter
 from bkctl.runtime.tasks import run_all
 from bkctl.security.credentials import process_access
 from bkctl.server.identity import bookie_address, bookie_id_of
@@ -62,7 +63,7 @@ async def run_autorecovery(
 ) -> None:
     """Run until cancelled. `beside` starts once the cluster is found, and runs for as long.
 
-    The rate and the intervals follow the settings of `reloader`.
+    The rates and the intervals follow the settings of `reloader`.
 
     Raises BkctlError if the cluster does not exist, if its markers have another layout, or if the placement
     settings cannot be honoured.
@@ -109,10 +110,11 @@ async def run_autorecovery(
         worker = ReplicationWorker(
             store, replicator, socket.gethostname(), failed_s=failed_s, ledgers_at_once=_LEDGERS_AT_ONCE
         )
+        worker.limiter.set_rate(settings.replication_tasks_per_s)
         auditor.statistics = metrics.auditor
         worker.statistics = fragment_replicator.statistics = metrics.worker
         if reloader is not None:
-            reconfigure = partial(_reconfigure, throttle, auditor, checks)
+            reconfigure = partial(_reconfigure, throttle, worker.limiter, auditor, checks)
             reconfigure(reloader.settings)
             reloader.observers.append(reconfigure)
             opened.callback(reloader.observers.remove, reconfigure)
@@ -123,9 +125,14 @@ async def run_autorecovery(
 
 
 def _reconfigure(
-    throttle: ReplicationThrottle, auditor: Auditor, checks: CheckSchedule, settings: BookieSettings
+    throttle: ReplicationThrottle,
+    tasks: RateLimiter,
+    auditor: Auditor,
+    checks: CheckSchedule,
+    settings: BookieSettings,
 ) -> None:
     throttle.set_rate(settings.replication_bytes_per_s)
+    tasks.set_rate(settings.replication_tasks_per_s)
     auditor.set_period(settings.audit_interval_s)
     checks.intervals_s = _check_intervals_s(settings)
 

@@ -416,6 +416,10 @@ class BookieSettings(SecuritySettings):
     """The bytes per second that a replication worker copies. 0 or less: adapt the rate so that clients are
     not slowed down.
     """
+    replication_tasks_per_s: float = _setting("zkReplicationTaskRateLimit", 0.0, reloadable=True)
+    """The maximum number of ledgers per second that a replication worker starts, which may be a fraction.
+    0 or less: no limit.
+    """
     open_ledger_grace_ms: int = _setting("openLedgerRereplicationGracePeriod", 30_000)
     """If a writer adds nothing for this many ms after losing a bookie, its ledger is fenced and closed."""
     failed_ledger_ms_max: int = _setting("lockReleaseOfFailedLedgerGracePeriod", 300_000)

@@ -110,7 +110,7 @@ _WITHOUT_EFFECT = """
     underreplicatedLedgerRecoveryGracePeriod
     useHostnameResolveLocalNodePlacementPolicy useTransactionalCompaction useV2WireProtocol
     verifyMetadataOnGC waitTimeoutOnBackpressureMs writeBufferSizeBytes
-    zkReplicationTaskRateLimit zkRetryBackoffMaxMs
+    zkRetryBackoffMaxMs
     zkRetryBackoffMaxRetries zkRetryBackoffStartMs zookeeper.client.certReload zookeeper.clientCnxnSocket
     zookeeper.kinit zookeeper.server.realm
     zookeeper.ssl.context.supplier.class zookeeper.ssl.keyStore.type zookeeper.ssl.protocol

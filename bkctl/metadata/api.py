@@ -261,6 +261,10 @@ class MetadataTree(abc.ABC):
         is a path at that depth; those that precede it may be omitted.
         """
 
+    async def watch_descendants(self, path: str, watcher: Watcher) -> bool:
+        """Set a watch that any change below `path` fires, or return False if the store has no such watch."""
+        return False
+
     @abc.abstractmethod
     async def create(
         self,

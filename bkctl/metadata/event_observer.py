@@ -9,14 +9,20 @@ import asyncio
 import itertools
 import logging
 from collections.abc import Iterator, Mapping
-from contextlib import suppress
+from contextlib import aclosing, suppress
 
 from bkctl.errors import BkctlError, NodeExistsError
 from bkctl.formats.events import Event, Report, Severity, Topic, Transition
 from bkctl.formats.maintenance import Reservation
+from bkctl.metadata.api import MetadataTree
 from bkctl.metadata.event_history import EventHistory
+from bkctl.metadata.maintenance import MaintenanceManager
+from bkctl.metadata.registration import RegistrationClient
 from bkctl.metadata.store import MetadataStore
+from bkctl.metadata.underreplication import Underreplication
+from bkctl.metadata.watched_tree import WatchedTree
 from bkctl.runtime.timestamps import iso_time, now_ms
+from bkctl.types import LedgerId
 
 POLL_S = 2.0
 _SLOW_POLLS = 10  # expensive reads are repeated after this many polls
@@ -45,21 +51,25 @@ log = logging.getLogger(__name__)
 
 
 class EventObserver:
-    """Takes part in the election, and polls the store while it is elected."""
+    """Takes part in the election, and polls a watched view of the store while it is elected."""
 
     def __init__(self, store: MetadataStore) -> None:
         self._store = store
         self._history = EventHistory(store.tree, store.root)
         self._election_changed = asyncio.Event()
         self._maintenance: dict[str, Reservation] = {}
-        self._marked = False
+        self._marked: LedgerId | None = None  # one of the marked ledgers
 
     async def run(self) -> None:
         """Run until cancelled."""
         while True:
             try:
                 if await self._try_election():
-                    await self._observe()
+                    cache = WatchedTree(self._store.tree, lambda _: True)
+                    try:
+                        await self._observe(cache)
+                    finally:
+                        await cache.close()
                 await self._election_changed.wait()
             except BkctlError as error:
                 log.debug("cannot observe the cluster's events: %s", error)
@@ -78,15 +88,18 @@ class EventObserver:
     def _on_election(self, _event: object) -> None:
         self._election_changed.set()
 
-    async def _observe(self) -> None:
+    async def _observe(self, cache: WatchedTree) -> None:
         recorded: States = {}
         earlier: dict[Transition, Event | None] = {}
         for poll in itertools.count():
             if self._election_changed.is_set():
                 return
             thorough = poll % _SLOW_POLLS == 0
-            actual = await self._read_states(thorough=thorough)
-            if thorough or any(self._transitions(recorded, actual)):
+            actual = await self._read_states(cache, thorough=thorough)
+            if has_changed := any(self._transitions(recorded, actual)):
+                # The cache may lag behind what a bookie has recorded about itself.
+                actual = await self._read_states(self._store.tree, thorough=False)
+            if thorough or has_changed:
                 recorded = await self._history.states()
             found = {t: earlier.get(t) or self._event(t) for t in self._transitions(recorded, actual)}
             # A bkctl bookie knows the reason for its change, so it gets one interval to report that itself.
@@ -95,32 +108,36 @@ class EventObserver:
             earlier = found
             await asyncio.sleep(POLL_S)
 
-    async def _read_states(self, *, thorough: bool) -> States:
-        store = self._store
-        sets = await store.registration.sets()
+    async def _read_states(self, tree: MetadataTree, *, thorough: bool) -> States:
+        root = self._store.root
+        registration, markers = RegistrationClient(tree, root), Underreplication(tree, root)
+        sets = await registration.sets()
         states: dict[tuple[str, str], str] = {
             (Topic.REGISTRATION, bookie_id): sets.state_of(bookie_id)
-            for bookie_id in sets.registered.union(await store.registration.all())
+            for bookie_id in sets.registered.union(await registration.all())
         }
-        reservations = (await store.maintenance.state_or_empty()).reservations
+        reservations = (await MaintenanceManager(tree, root).state_or_empty()).reservations
         self._maintenance = {each.bookie_id: each for each in reservations if each.is_maintenance}
         for subject, each in self._maintenance.items():
             states[Topic.MAINTENANCE, subject] = iso_time(each.until_ms)
-        if (auditor := await store.underreplication.auditor()) is not None:
+        if (auditor := await markers.auditor()) is not None:
             states[Topic.AUDITOR, auditor[0]] = "elected"
-        if await store.underreplication.disabled_stat() is not None:
+        if await markers.disabled_stat() is not None:
             states[Topic.REPLICATION, ""] = "disabled"
-        if thorough or not self._marked:
-            self._marked = await self._has_markers()
-        if self._marked:
+        if thorough or self._marked is None:
+            self._marked = await self._find_marked() if tree.is_flat or await markers.any_marked() else None
+        if self._marked is not None:
             states[Topic.MARKERS, ""] = "present"
         return states
 
-    async def _has_markers(self) -> bool:
-        async for ledger_ids in self._store.underreplication.list_marked():
-            if ledger_ids:
-                return True
-        return False
+    async def _find_marked(self) -> LedgerId | None:
+        markers = self._store.underreplication
+        if self._marked is not None and await markers.marked_among([self._marked]):
+            return self._marked
+        async with aclosing(markers.list_marked()) as batches:
+            async for ledger_ids in batches:
+                return ledger_ids[0]
+        return None
 
     def _transitions(self, recorded: States, actual: States) -> Iterator[Transition]:
         for topic in Topic:

@@ -210,6 +210,12 @@ class _BorrowedTree(WrappedTree):
             raise
         self._uncertain -= ephemeral
 
+    async def watch_descendants(self, path: str, watcher: Watcher) -> bool:
+        async def watch(path: str, relay: Watcher | None) -> bool:
+            return relay is not None and await self._tree.watch_descendants(path, relay)
+
+        return await self._watches.read(watch, path, None if self._closed else watcher)
+
     async def create(
         self,
         path: str,

@@ -31,7 +31,7 @@ class _Entry:
 
 
 class WatchedTree(WrappedTree):
-    """A view of a session for monitoring, in which the nodes that `is_cached` selects are read only once.
+    """A view of a session for polling, in which the nodes that `is_cached` selects are read only once.
 
     A result lags behind the store until its notification arrives, so no change may depend on it. In a `Stat`,
     only the part that the read's watch covers is current. Cached results also hide an unresponsive store

@@ -84,6 +84,9 @@ class WrappedTree(MetadataTree):
     async def descendants(self, path: str, depth: int, start: str = "") -> list[str]:
         return await self._tree.descendants(path, depth, start)
 
+    async def watch_descendants(self, path: str, watcher: Watcher) -> bool:
+        return await self._tree.watch_descendants(path, watcher)
+
     async def create(
         self,
         path: str,

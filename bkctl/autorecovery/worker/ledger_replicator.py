@@ -22,6 +22,7 @@ from dataclasses import replace
 from itertools import groupby
 
 from bkctl.autorecovery.auditor.bookie_check import BookieCheck, ledger_bookies
+from bkctl.autorecovery.worker.blocked import lacks_replacement
 from bkctl.autorecovery.worker.fragment_replicator import (
     FragmentReplicator,
     OpenFragmentRejectedError,
@@ -61,6 +62,7 @@ class LedgerReplicator:
         self._bookie_check = bookie_check
         self._fragment_replicator = fragment_replicator
         self.budget = fragment_replicator.budget
+        self.targets = fragment_replicator.targets
         self._grace_s = grace_s
         self._honour_maintenance = honour_maintenance
         self._waiting: dict[LedgerId, tuple[EntryId, float]] = {}  # the last entry seen, and since when
@@ -150,9 +152,10 @@ class LedgerReplicator:
     ) -> None:
         """Re-replicate as many fragments as possible, and then raise the first error.
 
+        The lack of a replacement ranks last, because a worker retries other failures sooner.
         A bookie that rejects the entries of an open segment is added to `rejecting`.
         """
-        failed: dict[EntryId, BkctlError] = {}  # by segment, so that each attempt reports the same error
+        failed: dict[tuple[bool, EntryId], BkctlError] = {}  # so that each attempt reports the same error
         # A segment's fragments are filled in sequence, because their replacements must differ.
         segments = (list(group) for _, group in groupby(fragments, lambda fragment: fragment.segment))
 
@@ -170,7 +173,7 @@ class LedgerReplicator:
                         no_source
                         and await adopt_stray_replica(store, self._bookie_check, ledger_id, fragment)
                     ):
-                        failed.setdefault(fragment.segment.first_entry_id, error)
+                        failed.setdefault((lacks_replacement(error), fragment.segment.first_entry_id), error)
 
         await for_each(fill_segment, segments, _SEGMENTS_AT_ONCE)
         if failed:
@@ -192,7 +195,7 @@ class LedgerReplicator:
         if wait_s := self.writer_wait_s(ledger_id, found.confirmed):
             return wait_s
         if found.metadata.state is MetadataState.OPEN:
-            await self._fragment_replicator.targets.replacement(found.metadata, lost[0])
+            await self.targets.replacement(found.metadata, lost[0])
         log.info(
             "ledger %d: its writer is gone or idle, and %s is lost: closing it", ledger_id, lost[0].bookie_id
         )

@@ -8,8 +8,10 @@ Invariants:
 3. No step handles more than one group of ledgers, even if a million are marked and all of them fail.
 4. Ledgers of a lower rank go first. They also get a head start, so that they claim their space before others.
 5. A ledger that lacked space counts as new as soon as it fits, and only for as long as it does.
+6. A ledger that lacked a replacement may skip attempts, but only for the length of the longest back-off.
 """
 
+import math
 from collections import defaultdict
 from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Any, NamedTuple
@@ -27,7 +29,7 @@ class _Attempt(NamedTuple):
     """The last attempt at a ledger.
 
     `failures` counts consecutive ones. `hurries` is the number of back-off resets at that time, and
-    `scan_number` the last scan in which the ledger was marked.
+    `scan_number` the last scan in which the ledger was marked. Attempts may be skipped until `skips_until_s`.
     """
 
     failures: int
@@ -36,6 +38,7 @@ class _Attempt(NamedTuple):
     hurries: int
     scan_number: int
     shortages: Sequence[Shortage]
+    skips_until_s: float
 
 
 class ReplicationQueue:
@@ -50,6 +53,7 @@ class ReplicationQueue:
         self.in_progress: set[LedgerId] = set()
         self._wait_ms_max = int(wait_s_max * 1000)
         self.awaited: dict[tuple[BookieId, int], Shortage] = {}  # the smallest shortage on each pool
+        self.next_due_s = math.inf  # when a scan of the same markers and locks would hand out more
         self._shuffle = shuffle
         self._has_space = has_space
         self._taken: tuple[Rank, float] = (0, False), 0.0  # the last rank, and the end of its head start
@@ -72,12 +76,31 @@ class ReplicationQueue:
         """Start a scan of all markers. Other workers hold the locks of `others`."""
         self._now_s, self._others = now_s, others
         self._new, self._again, self._scanning = [], [], True
-        self.awaited = {}
+        self.awaited, self.next_due_s = {}, math.inf
 
     def due(self, marked: Collection[LedgerId]) -> list[LedgerId]:
         """Return those of the marked ledgers that this scan will hand out."""
         free = (i for i in marked if i not in self.in_progress and i not in self._others)
         return [i for i in free if self._is_due(i)]
+
+    def skippable(self, marked: Collection[LedgerId]) -> list[LedgerId]:
+        """Return the due ledgers that need no attempt if they still lack a replacement."""
+        return [
+            ledger_id
+            for ledger_id in self.due(marked)
+            if (tried := self._known(ledger_id))
+            and tried.hurries == self._hurries
+            and self._now_s < tried.skips_until_s
+        ]
+
+    def skip(self, ledger_id: LedgerId) -> None:
+        """Extend the back-off of a ledger from `skippable`, as if another attempt had failed."""
+        if (tried := self._known(ledger_id)) is not None:
+            until_s = min(self._now_s + self._backoff_s(tried.failures), tried.skips_until_s)
+            self._tried[ledger_id] = tried._replace(failures=tried.failures + 1, not_before_s=until_s)
+
+    def _backoff_s(self, failures: int) -> float:
+        return failed_ledger_backoff_ms(failures, self._wait_ms_max) / 1000
 
     def add(self, marked: Collection[LedgerId], ranks: Mapping[LedgerId, Rank]) -> None:
         """Add marked ledgers to the scan. Only those in `ranks` are handed out."""
@@ -91,6 +114,8 @@ class ReplicationQueue:
             if (tried := self._known(ledger_id)) is not None:
                 self._tried[ledger_id] = tried._replace(scan_number=self._scans + 1)
                 self._await(tried.shortages)
+                if tried.not_before_s > self._now_s:
+                    self.next_due_s = min(self.next_due_s, tried.not_before_s)
         self._clean()
 
     def end(self) -> None:
@@ -153,6 +178,7 @@ class ReplicationQueue:
 
     def refused(self, ledger_id: LedgerId) -> None:
         """Record that another worker took the ledger's lock first."""
+        self.next_due_s = 0
         self.in_progress.discard(ledger_id)
 
     def leave(self, ledger_id: LedgerId, until_s: float | None = None) -> None:
@@ -163,14 +189,21 @@ class ReplicationQueue:
             self._note(ledger_id, 0, "", until_s)
 
     def failed(
-        self, ledger_id: LedgerId, why: str, now_s: float, shortages: Sequence[Shortage]
+        self,
+        ledger_id: LedgerId,
+        why: str,
+        now_s: float,
+        shortages: Sequence[Shortage],
+        *,
+        may_skip: bool = False,
     ) -> tuple[float, bool]:
         """Record a failure. Return the back-off, and whether the reason differs from the last one."""
         self.in_progress.discard(ledger_id)
         before = self._known(ledger_id)
         count = before.failures if before else 0
-        wait_s = failed_ledger_backoff_ms(count, self._wait_ms_max) / 1000
-        self._note(ledger_id, count + 1, why, now_s + wait_s, shortages)
+        wait_s = self._backoff_s(count)
+        skips_until_s = now_s + self._wait_ms_max / 1000 if may_skip else 0
+        self._note(ledger_id, count + 1, why, now_s + wait_s, shortages, skips_until_s)
         self._await(shortages)
         return wait_s, before is None or why != before.why
 
@@ -181,9 +214,13 @@ class ReplicationQueue:
         why: str,
         not_before_s: float,
         shortages: Sequence[Shortage] = (),
+        skips_until_s: float = 0,
     ) -> None:
         scan_number = self._scans + self._scanning
-        self._tried[ledger_id] = _Attempt(failures, why, not_before_s, self._hurries, scan_number, shortages)
+        self._tried[ledger_id] = _Attempt(
+            failures, why, not_before_s, self._hurries, scan_number, shortages, skips_until_s
+        )
+        self.next_due_s = min(self.next_due_s, not_before_s)
 
     def reset_backoff(self) -> None:
         """End all back-offs, because failed ledgers may succeed now."""

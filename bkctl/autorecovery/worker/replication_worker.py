@@ -4,24 +4,35 @@ A worker holds the ledger's lock while it copies. The lock ends with the worker'
 before that. A bookie's garbage collection respects the lock, so it does not delete a new replica that the
 metadata does not name yet.
 
+A worker with an empty queue polls only what its watches have cached. That decides when it reads the store
+again, so a late notification can delay its work, but cannot mislead it.
+
 Source: upstream ReplicationWorker. Upstream keeps the lock of a ledger that it could not re-replicate; here
 other workers may try.
 """
 
 import asyncio
 import logging
+import math
 import random
 from collections.abc import Collection
 
 from bkctl.autorecovery.session_guard import SessionGuard
 from bkctl.autorecovery.statistics import WorkerStatistics
+from bkctl.autorecovery.worker.blocked import BlockedLedgers, lacks_replacement
 from bkctl.autorecovery.worker.ledger_replicator import LedgerReplicator
 from bkctl.autorecovery.worker.queue import ReplicationQueue
 from bkctl.autorecovery.worker.ranking import Ranking
 from bkctl.autorecovery.worker.space_budget import NoSpaceError
 from bkctl.errors import BkctlError, MetadataStoreError, NoNodeError
 from bkctl.metadata.copies import CopyRecords
+from bkctl.metadata.marker_watch import MarkerWatch
+from bkctl.metadata.registration import RegistrationClient
 from bkctl.metadata.store import MetadataStore
+from bkctl.metadata.underreplication import Underreplication
+from bkctl.metadata.watched_tree import WatchedTree
+from bkctl.runtime.batches import batched
+from bkctl.runtime.rate_limiter import RateLimiter
 from bkctl.runtime.tasks import run_all, wait_for
 from bkctl.runtime.timestamps import now_ms
 from bkctl.types import BookieId, LedgerId
@@ -31,13 +42,18 @@ _RETRY_S = 1.0
 _HEAD_START_POLL_S = 0.25
 _OLD_LOCK_S = 3600.0
 _IDLE_MARKERS_PER_S, _IDLE_PAUSE_S_MAX = 50, 60.0  # for the scans while all marked ledgers wait
+_RANKED_TOGETHER, _GROUP_LEDGERS = 1_024, 128
 _RECORD_AGE_MS, _RECORD_CHECK_S = 7 * 86_400_000, 86_400.0  # for the records of unfinished copies
 
 log = logging.getLogger(__name__)
 
 
 class ReplicationWorker:
-    """Takes marked ledgers and re-replicates them. Call `run` once, and cancel it to stop."""
+    """Takes marked ledgers and re-replicates them. Call `run` once, and cancel it to stop.
+
+    Attributes:
+        limiter: Limits the ledgers per second that the worker takes (zkReplicationTaskRateLimit).
+    """
 
     def __init__(
         self,
@@ -65,6 +81,9 @@ class ReplicationWorker:
         self._still_locked: set[LedgerId] = set()  # no longer worked on, but not yet unlocked
         self._foreign: dict[LedgerId, float] = {}  # locked by others, and since when
         self._writable: set[BookieId] = set()
+        self._is_scanned = False  # the queue follows from a scan on the current connection
+        self._taking = asyncio.Lock()
+        self.limiter = RateLimiter(None)
         self.statistics = WorkerStatistics()
 
     async def run(self) -> None:
@@ -79,14 +98,19 @@ class ReplicationWorker:
 
     async def _work(self) -> None:
         self._queue.in_progress.clear()
-        self._still_locked = set(self._locked)
-        await run_all(
-            [
-                self._scan_loop(),
-                self._expire_records(),
-                *(self._serve() for _ in range(self._ledgers_at_once)),
-            ]
-        )
+        self._still_locked, self._is_scanned = set(self._locked), False
+        markers, cache = MarkerWatch(self._store), WatchedTree(self._store.tree, lambda _: True)
+        try:
+            await run_all(
+                [
+                    self._scan_loop(markers, cache),
+                    self._expire_records(),
+                    *(self._serve(markers) for _ in range(self._ledgers_at_once)),
+                ]
+            )
+        finally:
+            markers.close()
+            await cache.close()
 
     async def _expire_records(self) -> None:
         while True:
@@ -97,44 +121,64 @@ class ReplicationWorker:
             for ledger_id in sorted(ledger_ids):
                 await self._records.remove_older(ledger_id, now_ms() - _RECORD_AGE_MS)
 
-    async def _scan_loop(self) -> None:
+    async def _scan_loop(self, markers: MarkerWatch, cache: WatchedTree) -> None:
         """Keep the queue up to date."""
         while True:
             for ledger_id in sorted(self._still_locked):
                 await self._unlock(ledger_id)
-            has_changed = await self._notice_bookies()
-            if await self._underreplication.disabled_stat() is not None:
-                self._queue.begin(0)
-                self._queue.end()
-            elif has_changed or await self._is_scan_due():
-                await self._scan_markers()
+            if not self._queue.is_empty or await self._is_scan_due(markers, cache):
+                has_changed = await self._notice_bookies()
+                if await self._underreplication.disabled_stat() is not None:
+                    self._clear_queue()
+                elif has_changed or self._queue.is_empty:
+                    await self._scan_markers(markers)
             self._idle.clear()
             self._news.set()
             self._news.clear()
             await wait_for(asyncio.Event() if self._queue.is_empty else self._idle, _POLL_S)
 
-    async def _is_scan_due(self) -> bool:
-        if not self._queue.is_empty:
+    def _clear_queue(self) -> None:
+        self._queue.begin(0)
+        self._queue.end()
+        self._is_scanned = False
+
+    async def _is_scan_due(self, markers: MarkerWatch, cache: WatchedTree) -> bool:
+        """Return whether a scan may find work. Only a wait for space sends requests if nothing changes."""
+        root, now_s = self._store.root, asyncio.get_running_loop().time()
+        cached = Underreplication(cache, root)
+        if await cached.disabled_stat() is not None:
+            self._clear_queue()
             return False
         budget, awaited = self._replicator.budget, [*self._queue.awaited.values()]
         await budget.refresh({each.bookie_id for each in awaited})
-        return budget.has_space(awaited) or asyncio.get_running_loop().time() >= self._next_scan_s
-
-    async def _scan_markers(self) -> None:
-        now_s = asyncio.get_running_loop().time()
-        foreign = (
-            await self._underreplication.locked() - self._locked
-            if await self._underreplication.any_marked()
-            else set()
+        return (
+            not self._is_scanned
+            or markers.is_stale
+            or budget.has_space(awaited)
+            or now_s >= max(self._queue.next_due_s, self._next_scan_s)
+            or now_s >= min(self._foreign.values(), default=math.inf) + _OLD_LOCK_S
+            or set(await RegistrationClient(cache, root).writable()) != self._writable
+            or (bool(self._foreign) and not self._foreign.keys() <= await cached.locked())
         )
-        locked_by_others: set[LedgerId] = set()
+
+    async def _scan_markers(self, markers: MarkerWatch) -> None:
+        now_s, self._is_scanned = asyncio.get_running_loop().time(), True
+        await markers.refresh()
+        count = len(markers)
+        foreign = await self._underreplication.locked() - self._locked if count else set()
         self._queue.begin(now_s, foreign)
-        count, ranking = 0, Ranking(self._store)
-        async for ledger_ids in self._underreplication.list_marked():
-            self._queue.add(ledger_ids, await ranking.of(self._queue.due(ledger_ids)))
-            locked_by_others |= foreign.intersection(ledger_ids)
-            count += len(ledger_ids)
-        await self._warn_about_old_locks(locked_by_others, now_s)
+        ranking, blocked = Ranking(self._store), BlockedLedgers(self._store, self._replicator.targets)
+        for ledger_ids in batched(markers, _RANKED_TOGETHER):
+            for ledger_id in await blocked.among(self._queue.skippable(ledger_ids)):
+                self._queue.skip(ledger_id)
+            # Without this filter, a ledger that was finished during the scan would be taken again.
+            ranks = await ranking.of([i for i in self._queue.due(ledger_ids) if i not in markers.doubted])
+            for group in batched(ledger_ids, _GROUP_LEDGERS):
+                self._queue.add(
+                    group, {ledger_id: ranks[ledger_id] for ledger_id in group if ledger_id in ranks}
+                )
+                await asyncio.sleep(0)
+        await self._warn_about_old_locks(sorted(filter(markers.__contains__, foreign)), now_s)
         self._queue.end()
         is_waiting = self._queue.is_empty and self._queue.awaited
         self._next_scan_s = now_s + min(count / _IDLE_MARKERS_PER_S, _IDLE_PAUSE_S_MAX) if is_waiting else 0
@@ -164,31 +208,38 @@ class ReplicationWorker:
                 held[0] or "an unnamed worker",
             )
 
-    async def _serve(self) -> None:
+    async def _take(self) -> LedgerId:
+        """Wait for the next ledger. One task does so at a time, so that permits do not accumulate."""
+        clock = asyncio.get_running_loop().time
+        async with self._taking:
+            await self.limiter.acquire(0)  # before the choice, which a long wait would outdate
+            while True:
+                if self._queue.is_empty:
+                    self._idle.set()
+                    await self._news.wait()
+                elif self._queue.must_pause(clock()):
+                    await asyncio.sleep(_HEAD_START_POLL_S)
+                elif (ledger_id := self._queue.take(clock())) is None:
+                    await asyncio.sleep(0)  # a whole group was skipped
+                else:
+                    await self.limiter.acquire()
+                    return ledger_id
+
+    async def _serve(self, markers: MarkerWatch) -> None:
         """Re-replicate one ledger after the other."""
         while True:
-            if self._queue.is_empty:
-                self._idle.set()
-                await self._news.wait()
-                continue
-            now_s = asyncio.get_running_loop().time()
-            if self._queue.must_pause(now_s):
-                await asyncio.sleep(_HEAD_START_POLL_S)
-                continue
-            if (ledger_id := self._queue.take(now_s)) is None:
-                await asyncio.sleep(0)  # a whole group was skipped
-                continue
+            ledger_id = await self._take()
             self._locked.add(ledger_id)
             if not await self._underreplication.lock(ledger_id, self._holder):
                 self._locked.discard(ledger_id)
                 self._queue.refused(ledger_id)
                 continue
             try:
-                await self._replicate(ledger_id)
+                await self._replicate(ledger_id, markers)
             finally:
                 await self._unlock(ledger_id)
 
-    async def _replicate(self, ledger_id: LedgerId) -> None:
+    async def _replicate(self, ledger_id: LedgerId, markers: MarkerWatch) -> None:
         clock = asyncio.get_running_loop().time
         try:
             wait_s = await self.statistics.measure_replication(self._replicator.replicate(ledger_id))
@@ -197,7 +248,9 @@ class ReplicationWorker:
         except BkctlError as error:
             shortages = error.shortages if isinstance(error, NoSpaceError) else ()
             why = "no space" if shortages else str(error)  # without the figures, which keep changing
-            wait_s, is_new = self._queue.failed(ledger_id, why, clock(), shortages)
+            wait_s, is_new = self._queue.failed(
+                ledger_id, why, clock(), shortages, may_skip=lacks_replacement(error)
+            )
             level = logging.WARNING if is_new else logging.DEBUG
             log.log(
                 level,
@@ -208,6 +261,8 @@ class ReplicationWorker:
             )
         else:
             self._queue.leave(ledger_id, clock() + wait_s if wait_s else None)
+            if not wait_s:
+                markers.doubted.add(ledger_id)
 
     async def _unlock(self, ledger_id: LedgerId) -> None:
         try:

@@ -152,6 +152,11 @@ class OxiaTree(OxiaSession):
         keys = await self._retry(partial(self._list, first, end))
         return await _at_depth(keys, prefix, depth)
 
+    async def watch_descendants(self, path: str, watcher: Watcher) -> bool:
+        check_path(path)
+        await self._retry(partial(self._notifications.watch_descendants, path, watcher))
+        return True
+
     def unwatch(self, watcher: Watcher) -> None:
         self._notifications.unwatch(watcher)
 

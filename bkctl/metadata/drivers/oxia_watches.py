@@ -81,6 +81,7 @@ class OxiaWatches:
         self._connection = connection
         self._table = table
         self._listed: dict[str, set[str]] = {}  # the children that the oldest watch on each path has seen
+        self._subtrees: set[str] = set()  # any change below these paths fires their child watches
         self._notified_id = 0  # the version id of the change that is being delivered
         self._task: asyncio.Task[None] | None = None
         self._is_established = False
@@ -122,6 +123,11 @@ class OxiaWatches:
         watch.start(None)
         listed.update(names)
         return names, stat
+
+    async def watch_descendants(self, path: str, watcher: Watcher) -> None:
+        await self._require_streams()
+        self._subtrees.add(path)
+        self._table.arm_children(path, watcher)
 
     def unwatch(self, watcher: Watcher) -> None:
         for path in self._table.remove(watcher):
@@ -204,6 +210,10 @@ class OxiaWatches:
                     self._table.fire_children(parent)
                 self._notified_id = change.get("version_id", 0)
                 self._table.fire(Change(kind, key))
+                for top in [each for each in self._subtrees if key.startswith(f"{each.rstrip('/')}/")]:
+                    self._subtrees.remove(top)
+                    self._listed.pop(top, None)
+                    self._table.fire_children(top)
 
     def _fire_all(self) -> None:
         self._listed.clear()

@@ -45,6 +45,7 @@ VALUES = {
     "entryLocationCompactionInterval": "-1 7200", "auditorPeriodicBookieCheckInterval": "0 5000",
     "auditorPeriodicCheckInterval": "0 6000", "auditorReplicasCheckInterval": "7000 8000",
     "auditorPeriodicPlacementPolicyCheckInterval": "9000 9500", "replicationRateByBytes": "1000 50000",
+    "zkReplicationTaskRateLimit": "0.5 40",
 }  # fmt: skip
 
 
