@@ -108,9 +108,13 @@ async def run_autorecovery(
         )
         failed_s = settings.failed_ledger_ms_max / 1000
         worker = ReplicationWorker(
-            store, replicator, socket.gethostname(), failed_s=failed_s, ledgers_at_once=_LEDGERS_AT_ONCE
+            store,
+            replicator,
+            socket.gethostname(),
+            failed_s=failed_s,
+            ledgers_at_once=_LEDGERS_AT_ONCE,
+            ledgers_per_s=settings.replication_tasks_per_s,
         )
-        worker.limiter.set_rate(settings.replication_tasks_per_s)
         auditor.statistics = metrics.auditor
         worker.statistics = fragment_replicator.statistics = metrics.worker
         if reloader is not None:

@@ -40,6 +40,8 @@ class HostDirectory:
         self._current: set[BookieId] = set()  # their registrations are watched
         self._expiry_s: dict[BookieId, float] = {}  # of the hosts whose registration has changed since
         self._reading = asyncio.Lock()
+        self._rounds = 0  # of lookups that have begun
+        self._absent: dict[BookieId, int] = {}  # the last round in which each was not registered
 
     async def read(self, bookie_ids: Iterable[BookieId], gone: Iterable[BookieId] = ()) -> Hosts:
         """Return the hosts of `bookie_ids`, and of the bookies `gone`, which are not looked up.
@@ -75,8 +77,12 @@ class HostDirectory:
         return [bookie_id for bookie_id in bookie_ids if bookie_id in self._current]
 
     async def _refresh(self, bookie_ids: Iterable[BookieId]) -> None:
+        earlier = self._rounds
         async with self._reading:  # concurrent ledger creations share the reads
-            if stale := [bookie_id for bookie_id in bookie_ids if bookie_id not in self._current]:
+            if stale := [
+                b for b in bookie_ids if b not in self._current and self._absent.get(b, 0) <= earlier
+            ]:
+                self._rounds += 1
                 for result in await asyncio.gather(*map(self._look_up, stale), return_exceptions=True):
                     if result is not None:
                         raise result
@@ -92,6 +98,7 @@ class HostDirectory:
             return
         except BookieHandleNotAvailableError:
             self._current.discard(bookie_id)
+            self._absent[bookie_id] = self._rounds
             return
         except BaseException:
             self._current.discard(bookie_id)

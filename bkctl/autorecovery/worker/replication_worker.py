@@ -63,6 +63,7 @@ class ReplicationWorker:
         *,
         failed_s: float,
         ledgers_at_once: int,
+        ledgers_per_s: float = 0,
     ) -> None:
         """`holder` is the name in locks, upstream the host name. `failed_s` is the longest back-off."""
         self._store = store
@@ -83,7 +84,7 @@ class ReplicationWorker:
         self._writable: set[BookieId] = set()
         self._is_scanned = False  # the queue follows from a scan on the current connection
         self._taking = asyncio.Lock()
-        self.limiter = RateLimiter(None)
+        self.limiter = RateLimiter(ledgers_per_s)
         self.statistics = WorkerStatistics()
 
     async def run(self) -> None:
@@ -212,8 +213,11 @@ class ReplicationWorker:
         """Wait for the next ledger. One task does so at a time, so that permits do not accumulate."""
         clock = asyncio.get_running_loop().time
         async with self._taking:
-            await self.limiter.acquire(0)  # before the choice, which a long wait would outdate
             while True:
+                if (
+                    not self._queue.is_empty
+                ):  # the limit is awaited first, because it would outdate the choice
+                    await self.limiter.acquire(0)
                 if self._queue.is_empty:
                     self._idle.set()
                     await self._news.wait()

@@ -1,7 +1,7 @@
 """Starts and ends the maintenance of bookies. `reservations` makes the check and the grant atomic."""
 
 import secrets
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 
 from bkctl.client.transport.handshake import Credentials
@@ -12,7 +12,7 @@ from bkctl.metadata.store import MetadataStore
 from bkctl.operations.bookies.common import registered_bookies
 from bkctl.operations.bookies.reservations import Active, acquire, caller_name, describe_conflict, release
 from bkctl.operations.bookies.stop_cache import SettledLedgers
-from bkctl.operations.bookies.stop_check import REASONS, StopCheck, check_stop
+from bkctl.operations.bookies.stop_check import REASONS, StopCheck, StopRules, check_alternatives, check_stop
 from bkctl.operations.progress import ProgressCallback, notify
 from bkctl.runtime.tasks import together
 from bkctl.runtime.text import count_of
@@ -124,6 +124,24 @@ async def check_request(
         progress=progress,
         settled=settled,
     )
+
+
+async def check_each_request(
+    store: MetadataStore,
+    credentials: Credentials,
+    requests: Sequence[MaintenanceRequest],
+    progress: ProgressCallback | None,
+) -> list[StopCheck]:
+    """Run the stop check for each of several requests with one token, as if it were the only one."""
+    if not requests:
+        return []
+    active, _ = await store.maintenance.snapshot()
+    reserved = frozenset(bookie_id for request in requests for bookie_id in request.others(active))
+    stops, rules = (
+        [request.bookies for request in requests],
+        StopRules(for_restart=True, listed_max=_LISTED_MAX),
+    )
+    return await check_alternatives(store, credentials, stops, reserved, rules, progress)
 
 
 async def reserve(

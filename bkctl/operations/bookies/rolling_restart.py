@@ -299,14 +299,9 @@ async def preview_rolling_restart(
     progress: ProgressCallback | None,
 ) -> dict[BookieId, StopCheck]:
     """Run the stop check of each remaining bookie, without reserving it."""
-    settled, checks = SettledLedgers(), {}
-    for bookie_id in plan.remaining:
-        check = await maintenance.check_request(
-            store, credentials, options.request(bookie_id), progress, settled
-        )
-        assert check is not None
-        checks[bookie_id] = check
-    return checks
+    requests = [*map(options.request, plan.remaining)]
+    checks = await maintenance.check_each_request(store, credentials, requests, progress)
+    return dict(zip(plan.remaining, checks, strict=True))
 
 
 class RollingRestart:

@@ -6,7 +6,7 @@ requests to its bookies. Other reserved bookies count as stopping too, and then 
 restart do not apply.
 """
 
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import aclosing, asynccontextmanager
 from dataclasses import dataclass, field, replace
@@ -163,19 +163,38 @@ class StopCheck:
         return self.ok
 
 
-@dataclass(slots=True)
-class _Scan:
-    """One scan of all ledgers. `listed_max` bounds its memory, however many ledgers there are."""
+@dataclass(frozen=True, slots=True)
+class StopRules:
+    """The options of `check_stop`. An `advisory` check reads the reservations again at its end."""
 
-    scenario: StopScenario
     for_restart: bool
     listed_max: int
+    ensemble_size: int | None = None
+    trust_registration: bool = False
+    concerns: Callable[[int], bool] | None = None
+    writers_of: Sequence[LedgerId] | None = None
+    permanent: bool = False
+    advisory: bool = False
+
+    def covers(self, ledger_id: LedgerId, found: LedgerMetadata | BkctlError) -> bool:
+        """Return whether a ledger is to be checked."""
+        if self.concerns is not None and not self.concerns(ledger_id):
+            return False
+        return self.writers_of is None or (
+            isinstance(found, LedgerMetadata) and found.state is MetadataState.OPEN
+        )
+
+
+@dataclass(slots=True)
+class _Scan:
+    """What a scan shows about one stop. `listed_max` bounds its memory, however many ledgers there are."""
+
+    scenario: StopScenario
+    rules: StopRules
     unresponsive: Mapping[BookieId, str]  # registered, but not part of `scenario`
     pool: BookiePool
     evidence: StopEvidence | None  # None if the registrations are trusted
-    writers_of: Sequence[LedgerId] | None
     incomplete: frozenset[BookieId] = frozenset()  # these are queried for each ledger
-    concerns: Callable[[int], bool] | None = None  # selects the ledgers to check
     sample: LedgerSample = field(default_factory=LedgerSample)  # of the remaining bookies
     ledgers: int = 0
     affected: int = 0
@@ -185,6 +204,16 @@ class _Scan:
     newest_sizes: tuple[int, int] = (1, 1)
     reasons: Counter[tuple[str, bool]] = field(default_factory=Counter)  # (reason, blocks) -> ledgers
     listed: list[BlockingLedger] = field(default_factory=list)
+
+    @classmethod
+    def of(cls, opened: StopEvidence, rules: StopRules, sample: LedgerSample) -> "_Scan":
+        evidence = None if rules.trust_registration else opened
+        return cls(opened.scenario, rules, dict(opened.unresponsive), opened.pool, evidence, sample=sample)
+
+    def again(self, incomplete: frozenset[BookieId]) -> "_Scan":
+        """Return a new scan, which does not rely on the `incomplete` bookies."""
+        incomplete &= self.scenario.left
+        return _Scan(self.scenario, self.rules, self.unresponsive, self.pool, self.evidence, incomplete)
 
     def needs_evidence(self, metadata: LedgerMetadata) -> bool:
         """Return whether the bookies must be asked about a ledger, even if none is known to lack entries."""
@@ -216,7 +245,7 @@ class _Scan:
         self.affected += 1
         self.sample.add(ledger_id, ledger_bookies(metadata) & self.scenario.left)
         if found is None:
-            found = assess_stop(metadata, self.scenario, for_restart=self.for_restart)
+            found = assess_stop(metadata, self.scenario, for_restart=self.rules.for_restart)
         for finding in found:
             self.reasons[finding.reason.value, finding.blocks] += 1
         if found and found[0].blocks:
@@ -226,7 +255,7 @@ class _Scan:
 
     def _block(self, ledger: BlockingLedger) -> None:
         self.blocking += 1
-        if len(self.listed) < self.listed_max:
+        if len(self.listed) < self.rules.listed_max:
             self.listed.append(ledger)
 
 
@@ -270,39 +299,77 @@ async def check_stop(
         if for_restart and not stopping <= reserved:
             await _warn_of_rereplication(store, stopping, progress)
     reserved -= stopping
-    for_restart = for_restart and not reserved
+    (check,) = await check_alternatives(
+        store,
+        credentials,
+        [stopping],
+        reserved,
+        StopRules(
+            for_restart,
+            listed_max,
+            ensemble_size,
+            trust_registration,
+            concerns,
+            writers_of,
+            permanent,
+            advisory,
+        ),
+        progress,
+        settled,
+    )
+    return check
+
+
+async def check_alternatives(
+    store: MetadataStore,
+    credentials: Credentials,
+    stops: Sequence[frozenset[BookieId]],
+    reserved: frozenset[BookieId],
+    rules: StopRules,
+    progress: ProgressCallback | None,
+    settled: SettledLedgers | None = None,
+) -> list[StopCheck]:
+    """Check each of the `stops` on its own, as `check_stop` does, but with one scan for all of them."""
+    named = _NO_BOOKIES.union(*stops)
+    rules = replace(rules, for_restart=rules.for_restart and not reserved)
     try:
-        scenario = await _read_scenario(store, stopping, reserved)
+        common = await _read_scenario(store, named, reserved)
     except CorruptDataError as error:
         raise MetadataUnreachableError(f"the bookies could not be listed: {error}") from error
-    proof = Proof.LIST if permanent else Proof.QUORUM
-    contacted = _NO_BOOKIES if trust_registration else scenario.left
-    hosts, _ = await together(_read_hosts(store, scenario), store.addresses.prefetch(contacted))
-    scenario = replace(scenario, hosts=hosts, proof=proof)
-    async with open_evidence(store, credentials, scenario, probe=not trust_registration) as opened:
-        scenario, pool, down = opened.scenario, opened.pool, dict(opened.unresponsive)
-        evidence = None if trust_registration else opened
-        new_scan = partial(_Scan, scenario, for_restart, listed_max, down, pool, evidence, writers_of)
-        scan = new_scan(_NO_BOOKIES, concerns)
+    common = replace(
+        common,
+        stopping=named.intersection(*stops) | reserved,
+        hosts=await _read_hosts(store, common),
+        proof=Proof.LIST if rules.permanent else Proof.QUORUM,
+    )
+    async with open_evidence(store, credentials, common, probe=not rules.trust_registration) as opened:
+        sample = LedgerSample()
+        scans = [_Scan.of(opened.also_stopping(stopping), rules, sample) for stopping in stops]
         try:
-            await _scan_ledgers(store, scan, progress, settled)
-            sample = scan.sample if settled is None else settled.sample_of(scenario.left)
-            if not trust_registration and (incomplete := await find_incomplete_bookies(pool, sample)):
-                scan = new_scan(incomplete, concerns)
-                await _scan_ledgers(store, scan, progress, None)
-            if advisory:
+            await _scan_ledgers(store, scans, progress, settled)
+            if settled is not None:
+                sample = settled.sample_of(opened.scenario.left)
+            if not rules.trust_registration and (lossy := await find_incomplete_bookies(opened.pool, sample)):
+                scans = [scan.again(lossy) for scan in scans]
+                await _scan_ledgers(store, scans, progress, None)
+            if rules.advisory:
                 reserved = frozenset(await store.maintenance.active())
-            left_meanwhile = scenario.left - (await _read_scenario(store, stopping, reserved)).left
+            running = (await _read_scenario(store, named, reserved)).registered - reserved
         except CorruptDataError as error:
-            scan.reasons["incomplete", True] = 1
-            return _summarize(scan, ensemble_size, complete=False, problem=str(error))
+            for scan in scans:
+                scan.reasons["incomplete", True] = 1
+            return [_summarize(scan, complete=False, problem=str(error)) for scan in scans]
         except MetadataStoreError as error:
             raise MetadataUnreachableError(f"not every ledger could be checked: {error}") from error
-    await store.shards.require_current(f"cannot determine whether {', '.join(sorted(stopping))} may stop")
-    if left_meanwhile:
+    await store.shards.require_current(f"cannot determine whether {', '.join(sorted(named))} may stop")
+    return [_conclude(scan, running) for scan in scans]
+
+
+def _conclude(scan: _Scan, running: frozenset[BookieId]) -> StopCheck:
+    if left_meanwhile := scan.scenario.left - running:
         scan.reasons["changed", True] = 1
-        return _summarize(scan, ensemble_size, problem=f"left: {', '.join(sorted(left_meanwhile))}")
-    return _summarize(scan, ensemble_size)
+        return _summarize(scan, problem=f"left: {', '.join(sorted(left_meanwhile))}")
+    return _summarize(scan)
 
 
 @asynccontextmanager
@@ -370,45 +437,77 @@ async def _find_unresponsive(
 
 
 async def _scan_ledgers(
-    store: MetadataStore, scan: _Scan, progress: ProgressCallback | None, settled: SettledLedgers | None
+    store: MetadataStore,
+    scans: list[_Scan],
+    progress: ProgressCallback | None,
+    settled: SettledLedgers | None,
 ) -> None:
-    """Add all ledgers to `scan`. After MetadataStoreError or CorruptDataError, some were not checked."""
+    """Add all ledgers to `scans`. After MetadataStoreError or CorruptDataError, some were not checked."""
     any_marked = await store.underreplication.any_marked()
-    stray, scenario = partial(notify_stray, progress), scan.scenario
-    if scan.writers_of is not None:
-        groups = store.ledgers.read_many(scan.writers_of)
+    stray, first = partial(notify_stray, progress), scans[0]
+    if first.rules.writers_of is not None:
+        groups = store.ledgers.read_many(first.rules.writers_of)
     elif settled is None:
         groups = store.ledgers.scan(stray)
     else:
-        running = scenario.left | (scenario.stopping - scenario.reserved)
-        groups = settled.scan(store, running, stray, skip=scan.for_restart)
-    examine = partial(_examine, store, scan, any_marked=any_marked)
+        running = first.scenario.left | (first.scenario.stopping - first.scenario.reserved)
+        groups = settled.scan(store, running, stray, skip=first.rules.for_restart)
+
+    async def examine(every: list[LedgerResult]) -> tuple[int, list[list[_Examined]]]:
+        group = [each for each in every if first.rules.covers(*each)]
+        parts = _relevant_to(scans, group)
+        relevant = sorted({ledger_id for part in parts for ledger_id, _ in part})
+        markers = dict(await store.underreplication.read_markers(relevant)) if any_marked else {}
+        work = starmap(partial(_examine, store, markers), zip(scans, parts, strict=True))
+        return len(group), [*await together(*work)]
+
     with report_step(progress, "ledgers", None) as update:
         async with aclosing(groups), ConcurrentMap(examine, groups, _GROUPS_AT_ONCE) as examined:
-            async for group in examined:
-                for ledger_id, read, findings in group:
-                    if not isinstance(read, NoSuchLedgerOnMetadataServerError):  # deleted since it was listed
-                        scan.add(ledger_id, read, findings)
-                update(scan.ledgers, f"{scan.ledgers:,} checked, {scan.blocking:,} block")
+            async for count, parts in examined:
+                for scan, part in zip(scans, parts, strict=True):
+                    scan.ledgers += count - len(part)
+                    for ledger_id, read, findings in part:
+                        if not isinstance(read, NoSuchLedgerOnMetadataServerError):  # deleted meanwhile
+                            scan.add(ledger_id, read, findings)
+                blocking = sum(scan.blocking for scan in scans)
+                update(first.ledgers, f"{first.ledgers:,} checked, {blocking:,} block")
+
+
+def _relevant_to(scans: list[_Scan], group: list[LedgerResult]) -> list[list[LedgerResult]]:
+    """Return the group for each scan, without the closed ledgers that name none of its stopping bookies."""
+    always, by_bookie = set[int](), defaultdict[BookieId, list[int]](list)
+    newest: list[int] = []  # it shows how many bookies a new ledger needs
+    for number, (_, found) in enumerate(group):
+        if isinstance(found, LedgerMetadata) and found.closed:
+            newest = [number]
+            for bookie_id in ledger_bookies(found):
+                by_bookie[bookie_id].append(number)
+        else:
+            always.add(number)
+    return [
+        [
+            group[number]
+            for number in sorted(always.union(newest, *(by_bookie[b] for b in scan.scenario.stopping)))
+        ]
+        for scan in scans
+    ]
 
 
 async def _examine(
-    store: MetadataStore, scan: _Scan, group: list[LedgerResult], *, any_marked: bool
+    store: MetadataStore,
+    markers: Mapping[LedgerId, UnderreplicatedLedger | CorruptDataError],
+    scan: _Scan,
+    group: list[LedgerResult],
 ) -> list[_Examined]:
-    """Return the ledgers that the scan covers, with the findings of those that needed requests."""
+    """Return the ledgers, with the findings of those for which the metadata does not suffice."""
     scenario = scan.scenario
-    if scan.concerns is not None:
-        group = [each for each in group if scan.concerns(each[0])]
-    if scan.writers_of is not None:
-        group = [(i, m) for i, m in group if isinstance(m, LedgerMetadata) and m.state is MetadataState.OPEN]
     affected = {
         ledger_id: found
         for ledger_id, found in group
         if isinstance(found, LedgerMetadata)
         and (_names_any(found, scenario.stopping) or takes_scarce_spare(found, scenario))
-        and (any_marked or scan.incomplete or scan.needs_evidence(found))
+        and (ledger_id in markers or scan.incomplete or scan.needs_evidence(found))
     }
-    markers = dict(await store.underreplication.read_markers([*affected])) if any_marked else {}
 
     async def query(ledger_id: LedgerId, metadata: LedgerMetadata) -> _Examined:
         try:
@@ -437,16 +536,18 @@ async def _assess_with_evidence(
 ) -> _Findings:
     evidence = scan.evidence
     scenario = scan.scenario if evidence is None else await evidence.writer_scenario(ledger_id, metadata)
-    found = assess_stop(metadata, scenario, missing, for_restart=scan.for_restart)
+    found = assess_stop(metadata, scenario, missing, for_restart=scan.rules.for_restart)
     if evidence is not None and (spare := evidence.find_needed_spare(metadata, scenario)):
         found = spare, *found
     if (
         evidence is None
-        or scan.writers_of is not None
+        or scan.rules.writers_of is not None
         or any(each.reason is StopRisk.LAST_COPY for each in found)
     ):
         return found
-    last_copy = await evidence.find_last_copy(ledger_id, metadata, missing, for_restart=scan.for_restart)
+    last_copy = await evidence.find_last_copy(
+        ledger_id, metadata, missing, for_restart=scan.rules.for_restart
+    )
     if last_copy is None:
         return found
     await store.ledgers.read(ledger_id)  # fails if the entries are gone because the ledger was deleted
@@ -461,16 +562,14 @@ async def _still_incomplete(
     return frozenset([b for b in candidates if await may_lack_entries(scan.pool, b, ledger_id)])
 
 
-def _summarize(
-    scan: _Scan, ensemble_size: int | None, *, complete: bool = True, problem: str | None = None
-) -> StopCheck:
+def _summarize(scan: _Scan, *, complete: bool = True, problem: str | None = None) -> StopCheck:
     scenario = scan.scenario
     usual, write_quorum_size = scan.open_sizes or scan.newest_sizes
-    needed = ensemble_size or usual or 1
+    needed = scan.rules.ensemble_size or usual or 1
     writable_left = len(scenario.writable_left)
     quorums = RoundRobinSchedule(needed, max(1, min(needed, write_quorum_size)), 1)
     if complete and not hosts_suffice(scenario.hosts, scenario.writable_left, quorums):
-        scan.reasons["new_ledgers", not scan.for_restart or writable_left == 0] = 0
+        scan.reasons["new_ledgers", not scan.rules.for_restart or writable_left == 0] = 0
     found = sorted(scan.reasons.items(), key=lambda item: (not item[0][1], list(REASONS).index(item[0][0])))
     unresponsive, incomplete = dict(scan.unresponsive), scan.incomplete
     if scan.evidence is not None:
@@ -481,7 +580,7 @@ def _summarize(
         not_registered=sorted(scenario.stopping - scenario.reserved - scenario.registered),
         unresponsive=dict(sorted(unresponsive.items())),
         incomplete=sorted(incomplete),
-        for_restart=scan.for_restart,
+        for_restart=scan.rules.for_restart,
         complete=complete,
         problem=problem,
         ledgers=scan.ledgers,

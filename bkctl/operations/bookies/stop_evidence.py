@@ -10,6 +10,7 @@ directory or is formatted.
 import asyncio
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
+from copy import copy
 from dataclasses import replace
 
 from bkctl.client.read.batch_reads import read_batch
@@ -66,6 +67,7 @@ class StopEvidence:
             writable=scenario.writable.difference(down),
         )
         self.pool = pool
+        self._listed = scenario
         self._lister = lister
         self._reader = ReplicaSampler(pool, share=1)
         self._readers = defaultdict[BookieId, asyncio.Semaphore](
@@ -76,6 +78,19 @@ class StopEvidence:
         )
         self.lacking: set[BookieId] = set()
         self.unresponsive = dict(down)
+
+    def also_stopping(self, bookie_ids: frozenset[BookieId]) -> "StopEvidence":
+        """Return the queries for a stop of more bookies, which share the connections and their limits."""
+        other = copy(self)
+        other.scenario = replace(
+            self.scenario,
+            stopping=self.scenario.stopping | bookie_ids,
+            registered=self.scenario.registered | (self._listed.registered & bookie_ids),
+            writable=self.scenario.writable | (self._listed.writable & bookie_ids),
+        )
+        other.lacking = set()
+        other.unresponsive = {b: why for b, why in self.unresponsive.items() if b not in bookie_ids}
+        return other
 
     async def writer_scenario(self, ledger_id: LedgerId, metadata: LedgerMetadata) -> StopScenario:
         """Return the scenario in which only bookies that can serve this ledger are writable.

@@ -1,12 +1,15 @@
-"""The nodes of the gap check, and the claims and records of copies, work on every kind of metadata store."""
+"""The gap check's nodes, the claims and records of copies, and the marker watch work on every store."""
 
 import asyncio
+import random
 
 import pytest
 
 from bkctl.autorecovery.gap_check.backlog import Backlog
+from bkctl.formats.underreplication import ledger_path
 from bkctl.metadata.copies import CopyRecords, SpaceClaims
 from bkctl.metadata.gap_check import GapCheckNodes
+from bkctl.metadata.marker_watch import MarkerWatch
 from bkctl.metadata.store import MetadataStore
 from bkctl.types import LedgerMetadata, Segment
 from tests.conformance.tree_drivers import OxiaDriver, SqliteDriver, ZooKeeperDriver
@@ -83,3 +86,35 @@ async def test_a_claim_ends_with_its_session_and_the_record_of_a_copy_stays(driv
     finally:
         await first.close()
         await second.close()
+
+
+@pytest.mark.system
+async def test_the_marker_watch_follows_random_changes_and_then_needs_no_reads(driver):
+    store, other = [
+        await MetadataStore.open("memory:///ledgers", create=True, tree=driver.tree()) for _ in "ab"
+    ]
+    watch, marked, rng = MarkerWatch(store), set(), random.Random(0)
+
+    async def change():
+        for ledger_id in rng.choices([0, 1, 65_535, 65_536, 1 << 40, (1 << 63) - 1], k=3):
+            marked.symmetric_difference_update([ledger_id])
+            if ledger_id in marked:
+                await other.underreplication.add_missing(ledger_id, ["b1"], 1)
+            elif rng.random() < 0.7:
+                await other.underreplication.unmark(ledger_id, 0)
+            else:  # as a client that does not prune
+                await other.tree.delete(ledger_path(other.root, ledger_id), 0)
+                watch.doubted.add(ledger_id)
+
+    try:
+        for _ in range(30):
+            await asyncio.gather(change(), watch.refresh())
+            async with asyncio.timeout(60):
+                while watch.is_stale or [*watch] != sorted(marked):
+                    await watch.refresh()
+                    await asyncio.sleep(0.005)
+            assert [i async for some in other.underreplication.list_marked() for i in some] == [*watch]
+    finally:
+        watch.close()
+        await store.close()
+        await other.close()

@@ -1,6 +1,7 @@
 """Rolling restarts of scripted bookies: the gate, the proof of a restart, failures and resuming."""
 
 import asyncio
+import random
 import sys
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
@@ -15,6 +16,7 @@ from bkctl.metadata.drivers import memory
 from bkctl.metadata.maintenance import delay_path
 from bkctl.operations import Notice, Progress, RollingRestartResult
 from bkctl.operations.bookies import restart_command, rolling_restart
+from bkctl.operations.bookies.stop_cache import SettledLedgers
 from bkctl.runtime.tasks import cancel
 from bkctl.types import BookieId, EntryId, LedgerId, Segment
 from tests.conformance.tree_drivers import Driver, MemoryDriver
@@ -131,6 +133,29 @@ async def test_every_check_knows_the_ensemble_size_of_the_newest_ledger() -> Non
         admin = await cluster.admin()
         checks = await admin.preview_rolling_restart(await admin.plan_rolling_restart(cluster.restart))
         assert [[each.reason for each in check.reasons] for check in checks.values()] == [["new_ledgers"]] * 3
+        settled = SettledLedgers()
+        for _ in range(2):
+            groups = settled.scan(cluster.store, frozenset(ALL), print, skip=True)
+            assert [ledger_id async for group in groups for ledger_id, _ in group] == [10]
+
+
+@pytest.mark.system
+@pytest.mark.parametrize("seed", range(3))
+async def test_a_preview_with_one_scan_equals_a_check_of_each_bookie(seed: int) -> None:
+    rng = random.Random(seed)
+    async with restartable_cluster(MemoryDriver(), 4) as cluster:
+        for _ in range(8):
+            size = rng.randint(1, 3)
+            ensemble = rng.sample(ALL, size)
+            ledger_id = await cluster.ledger(
+                ensemble, (size, rng.randint(1, size)), closed=rng.random() < 0.7
+            )
+            if rng.random() < 0.3:
+                await cluster.store.underreplication.add_missing(ledger_id, ensemble[:1], 1)
+        admin = await cluster.admin()
+        checks = await admin.preview_rolling_restart(await admin.plan_rolling_restart(cluster.restart))
+        assert checks == {each: await admin.check_stop([each], for_restart=True) for each in ALL}
+        assert not all(checks.values())
 
 
 async def test_a_replica_that_moved_to_a_bookie_that_is_down_forces_a_full_scan() -> None:
