@@ -100,7 +100,12 @@ async def autorecovery(service, state, _directory, size):
 
 @asynccontextmanager
 async def bookie(usage, interval_ms, directory, size):
-    async with bookie_on_small_disks(directory, gcOverreplicatedLedgerWaitTime=interval_ms) as w:
+    async with bookie_on_small_disks(
+        directory,
+        gcOverreplicatedLedgerWaitTime=interval_ms,
+        flushInterval="10000",
+        diskCheckInterval="10000",
+    ) as w:
         for _ in range(size):
             await w.written(described([ME], last=0), 1)
         w.volumes[0].fill_to(usage)
