@@ -14,6 +14,11 @@ SMALL_COPY_BYTES = 1 << 20  # a smaller copy is not worth additional requests
 _READS = 2
 
 
+def is_small(metadata: LedgerMetadata) -> bool:
+    """Return whether a whole replica of the ledger is known to be a small copy."""
+    return metadata.closed and copy_bytes(metadata, metadata.last_entry_id + 1) < SMALL_COPY_BYTES
+
+
 async def measure_copy(sources: SegmentReader, metadata: LedgerMetadata, entries: EntrySet) -> int:
     """Estimate the disk space for those of `entries` that have a source."""
     entries -= sources.unavailable(entries)

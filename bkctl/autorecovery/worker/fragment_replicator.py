@@ -26,7 +26,7 @@ from functools import partial
 
 from bkctl.autorecovery.auditor.bookie_check import BookieCheck
 from bkctl.autorecovery.statistics import WorkerStatistics
-from bkctl.autorecovery.worker.copy_size import SMALL_COPY_BYTES, measure_copy
+from bkctl.autorecovery.worker.copy_size import SMALL_COPY_BYTES, is_small, measure_copy
 from bkctl.autorecovery.worker.fragment_copy import FragmentCopy, TargetRejectedError
 from bkctl.autorecovery.worker.space_budget import NoSpaceError, SendGuard, Shortage, SpaceBudget, unlimited
 from bkctl.autorecovery.worker.target_choice import PlannedCopy, TargetChoice
@@ -320,7 +320,7 @@ class FragmentReplicator:
         self, ledger_id: LedgerId, metadata: LedgerMetadata, fragment: LedgerFragment, entries: EntrySet
     ) -> int:
         """Estimate the disk space for some entries of a fragment."""
-        if metadata.closed and copy_bytes(metadata, metadata.last_entry_id + 1) < SMALL_COPY_BYTES:
+        if is_small(metadata):
             return copy_bytes(metadata, entries.count)
         lacking = None if fragment.gone else fragment.bookie_id
         return await measure_copy(

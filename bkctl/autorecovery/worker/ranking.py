@@ -3,10 +3,10 @@
 from collections.abc import Sequence
 
 from bkctl.autorecovery.auditor.bookie_check import ledger_bookies
-from bkctl.autorecovery.worker.copy_size import SMALL_COPY_BYTES
+from bkctl.autorecovery.worker.copy_size import is_small
 from bkctl.metadata.copies import CopyRecords
 from bkctl.metadata.store import MetadataStore
-from bkctl.replicas.space import copy_bytes, replicas_left
+from bkctl.replicas.space import replicas_left
 from bkctl.runtime.tasks import together
 from bkctl.types import BookieId, LedgerId, LedgerMetadata
 
@@ -40,10 +40,7 @@ class Ranking:
                 if isinstance(metadata, LedgerMetadata):
                     lost = (ledger_bookies(metadata) - registered).union(markers.get(ledger_id, ()))
                     left = replicas_left(metadata, lost)
-                    if (
-                        metadata.closed
-                        and copy_bytes(metadata, metadata.last_entry_id + 1) < SMALL_COPY_BYTES
-                    ):
+                    if is_small(metadata):
                         self.small.add(ledger_id)
                 ranks[ledger_id] = left, ledger_id not in begun
         return ranks

@@ -31,6 +31,7 @@ from bkctl.metadata.retry import STORE_UNAVAILABLE
 from bkctl.operations.bookies import control
 from bkctl.operations.bookies.common import registered_bookies, without_notices
 from bkctl.operations.bookies.evacuation import AcceptedLoss, EvacuationOutcome, PlannedLoss
+from bkctl.operations.bookies.move_window import readers_at_once
 from bkctl.operations.bookies.recover import (
     AffectedLedgers,
     MoveResult,
@@ -248,7 +249,8 @@ async def plan_loss(
     if named:
         async with open_evacuation(client, frozenset([plan.bookie_id]), options) as (evacuation, _):
             with report_step(progress, "looking for lost entries", len(named)) as update:
-                found = await map_concurrently(examine, named, _LOSSES_AT_ONCE)
+                at_once = await readers_at_once(client.metadata, named, _LOSSES_AT_ONCE)
+                found = await map_concurrently(examine, named, at_once)
         losses = {i: loss for i, loss in zip(named, found, strict=True) if loss is not None and loss.ranges}
     down = {bookie_id for loss in losses.values() for bookie_id in loss.down}
     active = await client.metadata.maintenance.active()

@@ -1,19 +1,31 @@
-"""Decides in which order, and how many at a time, a command copies ledgers."""
+"""Decides in which order, and how many at a time, a command copies or reads ledgers."""
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Collection, Sequence
 
+from bkctl.autorecovery.worker.copy_size import is_small
 from bkctl.autorecovery.worker.ranking import Ranking
 from bkctl.metadata.store import MetadataStore
 from bkctl.runtime.tasks import ConcurrentMap
-from bkctl.types import LedgerId
+from bkctl.types import LedgerId, LedgerMetadata
 
-_LEDGERS_PER_ROUND_TRIP_S = 5_000  # which is the rate of their requests to the store
+_REQUESTS_PER_S = 5_000  # if each ledger in the window has one request in flight
 _LEDGERS_MAX = 256
 
 
 def ledgers_at_once(store: MetadataStore, nearby: int) -> int:
     """Return a window of at least `nearby` ledgers, which grows with the distance of the store."""
-    return max(nearby, min(_LEDGERS_MAX, int(store.tree.pace.round_trip_s * _LEDGERS_PER_ROUND_TRIP_S)))
+    return max(nearby, min(_LEDGERS_MAX, int(store.tree.pace.round_trip_s * _REQUESTS_PER_S)))
+
+
+async def readers_at_once(store: MetadataStore, ledger_ids: Collection[LedgerId], large_at_once: int) -> int:
+    """Return a window for work that reads whole ledgers, in which at most `large_at_once` are large."""
+    window = ledgers_at_once(store, large_at_once)
+    if min(window, len(ledger_ids)) <= large_at_once:
+        return large_at_once
+    large = 0
+    async for group in store.ledgers.read_many([*filter(store.ledgers.can_exist, ledger_ids)]):
+        large += sum(isinstance(found, LedgerMetadata) and not is_small(found) for _, found in group)
+    return window if large <= large_at_once else large_at_once
 
 
 async def copy_by_urgency(
