@@ -46,6 +46,7 @@ class BookieAddresses:
         self._awaited: set[BookieId] = set()  # their cached registrations have ended
         self._watches = WatchTasks(tree)
         self._watchers: dict[BookieId, Watcher] = {}  # of the latest lookups
+        self._prefetches: dict[BookieId, asyncio.Future[bool]] = {}  # whether each pending one succeeds
         self._is_closed = False
         tree.on_session(self._session_changed)
 
@@ -58,13 +59,25 @@ class BookieAddresses:
 
         Raises MetadataStoreError.
         """
-        unknown = self.unknown(bookie_ids)
-        for result in await asyncio.gather(*map(self._look_up, unknown), return_exceptions=True):
+        lookups = map(self._prefetch, self.unknown(bookie_ids))
+        for error in await asyncio.gather(*lookups, return_exceptions=True):
+            if error is not None:
+                raise error
+
+    async def _prefetch(self, bookie_id: BookieId) -> None:
+        """Look a bookie up, unless the lookup of a concurrent call succeeds."""
+        if (other := self._prefetches.get(bookie_id)) is not None and await asyncio.shield(other):
+            return
+        outcome = self._prefetches[bookie_id] = asyncio.get_running_loop().create_future()
+        has_succeeded = False
+        try:
             # Ignore bookies that are not registered, or whose registration is corrupt.
-            if isinstance(result, BaseException) and not isinstance(
-                result, BookieHandleNotAvailableError | CorruptDataError
-            ):
-                raise result
+            with suppress(BookieHandleNotAvailableError, CorruptDataError):
+                await self._look_up(bookie_id)
+            has_succeeded = True
+        finally:
+            self._prefetches.pop(bookie_id, None)
+            outcome.set_result(has_succeeded)
 
     async def locate(self, bookie_id: BookieId) -> BookieTarget:
         """Return a bookie's address and identity. Wait for the store only if there is no fallback address.

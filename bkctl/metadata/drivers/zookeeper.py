@@ -118,7 +118,8 @@ class ZooKeeperTree(ZooKeeperSession):
         return _node(data, stat)
 
     async def get_many(self, paths: Sequence[str]) -> list[Node | None]:
-        if (count := self._multi_read_count) + NODES_MIN <= len(paths) <= NODES_MAX:
+        count = self._multi_read_count
+        if count + NODES_MIN <= len(paths) <= NODES_MAX and await self._multi_read_peer() is not None:
             # A scan's batch takes one round trip, even while multi-reads are still small.
             parts = await together(*map(self.get_many, batched(paths, count)))
             return [node for part in parts for node in part]

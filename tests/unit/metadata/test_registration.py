@@ -17,6 +17,7 @@ from bkctl.formats import cookie as cookie_format
 from bkctl.formats import service_info
 from bkctl.formats.service_info import BOOKIE_RPC, BookieServiceInfo, Endpoint
 from bkctl.metadata import outage
+from bkctl.metadata.addresses import BookieAddresses
 from bkctl.metadata.api import ANY_VERSION, CreateOp, DeleteOp, Node, Watcher, is_urgent
 from bkctl.metadata.cookies import CookieManager
 from bkctl.metadata.drivers.memory import MemoryTree
@@ -66,6 +67,26 @@ async def test_a_bulk_read_reports_each_registration_separately() -> None:
         CorruptDataError,
     ]
     assert found[B] == INFO
+
+
+@pytest.mark.parametrize("is_cancelled", [False, True])
+async def test_concurrent_prefetches_share_a_lookup_unless_it_is_cancelled(is_cancelled: bool) -> None:
+    lookups = []
+
+    class Slow(RegistrationClient):
+        async def locate(self, bookie_id, watcher=None):
+            lookups.append(bookie_id)
+            await asyncio.sleep(2)
+            return await super().locate(bookie_id, watcher)
+
+    _, tree = await cluster()
+    addresses = BookieAddresses(tree, Slow(tree, ROOT))
+    first, second = (asyncio.create_task(addresses.prefetch([A])) for _ in range(2))
+    await asyncio.sleep(1)
+    if is_cancelled:
+        first.cancel()
+    await second
+    assert (len(lookups), addresses.unknown([A])) == (1 + is_cancelled, [])
 
 
 async def test_a_bookie_is_found_by_its_registration() -> None:

@@ -124,6 +124,7 @@ def _full_row(ledger_id: LedgerId, metadata: LedgerMetadata, stream: "StreamOwne
 async def _list(
     uri: str, wanted: LedgerFilter, age_ms: int | None, test: _LedgerTest | None, *, count: bool
 ) -> None:
+    from bkctl.runtime.tasks import together
     from bkctl.streams.owners import stream_owners
 
     options = global_options()
@@ -151,14 +152,15 @@ async def _list(
                             if writer.full:
                                 break
             else:
-                streams = await stream_owners(store.tree, store.root)
                 row = brief_ledger_row if writer.needs_only(*_BRIEF_KEYS) else _full_row
                 async with aclosing(select_ledgers(store.ledgers, wanted, skipped, events)) as groups:
-                    async for group in groups:
+                    streams, group = await together(
+                        stream_owners(store.tree, store.root), anext(groups, None)
+                    )
+                    while group is not None:
                         if test is not None:
                             group = [(i, each) for i, each in group if test(i, each, streams.get(i))]
                         writer.write([row(i, metadata, streams.get(i)) for i, metadata in group])
-                        if writer.full:
-                            break
+                        group = None if writer.full else await anext(groups, None)
     writer.end()
     skipped.end()
