@@ -66,6 +66,11 @@ class BookieTarget:
     registered: bool = True
     repairs: bool = False
 
+    @property
+    def is_bkctl(self) -> bool:
+        """Whether the registration promises a proof of identity, as only those of bkctl's bookies do."""
+        return self.registered and self.proof_required
+
 
 def encode_request(expected: BookieIdentity, *, repairs: bool = False) -> bytes:
     """Return the frame of an identity request."""

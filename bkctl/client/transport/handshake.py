@@ -152,4 +152,4 @@ async def _connect(protocol: asyncio.Protocol, target: "BookieTarget", credentia
     else:
         from bkctl.client.transport.start_tls import connect_encrypted
 
-        await connect_encrypted(protocol, address, keys, proxy)
+        await connect_encrypted(protocol, target, keys, proxy)

@@ -220,6 +220,9 @@ class LoopHandler(SequentialThreadingHandler):  # type: ignore[misc] # kazoo shi
         self.proxy_failure = ""
         """Why the proxy itself has failed in the last attempt."""
         self.on_all_unusable: Callable[[], None] = lambda: None
+        self.authentication_ended = asyncio.Event()
+        """Set when the first authentication has succeeded, or when the client is stopped."""
+        self._is_serving = False
         self.sasl_exchange: tuple[SaslClient, bytes] | None = None
         self.auth_error = ""
         self.has_no_ticket = False
@@ -339,6 +342,9 @@ class LoopHandler(SequentialThreadingHandler):  # type: ignore[misc] # kazoo shi
 
         Raises ConnectionDropped if a response is overdue, so that kazoo tries the next server.
         """
+        if not self._is_serving and len(readers) > 1:  # kazoo now also waits for requests
+            self._is_serving = True
+            self.completion_queue.put(self.authentication_ended.set)
         if writers and self._response_due_s is None:
             self._response_due_s = max(
                 self._received_s + self._session_s * _SINCE_RESPONSE,

@@ -168,7 +168,7 @@ class ZooKeeperSession(SessionTree):
                     if client.handler.all_unusable:
                         raise self._open_error(client, "")
                     if self._access.user:  # kazoo reports the session before it has authenticated
-                        await self._wait_authenticated(client)
+                        await client.handler.authentication_ended.wait()
             except BaseException as exc:
                 self._drop_session(client, "the ZooKeeper session could not be opened")
                 if isinstance(exc, TimeoutError):
@@ -212,14 +212,6 @@ class ZooKeeperSession(SessionTree):
         return MetadataUnreachableError(
             f"no ZooKeeper server responded at {self._hosts}{when}{_reasons(client)}"
         )
-
-    async def _wait_authenticated(self, client: KazooClient) -> None:
-        """Wait for the response to a new request, which follows the result of the authentication."""
-        responded = asyncio.Event()
-        client.handler.on_next_result = lambda _: responded.set()
-        client.exists_async("/")
-        await responded.wait()
-        await asyncio.sleep(0)  # let a pending session loss be handled first
 
     async def close(self) -> None:
         self._mark_closed()
@@ -410,6 +402,7 @@ def _stop(client: KazooClient) -> "asyncio.Future[None]":
     """Stop a kazoo client on another thread, because that blocks while the server is unreachable."""
     loop = asyncio.get_running_loop()
     stopped: asyncio.Future[None] = loop.create_future()
+    client.handler.authentication_ended.set()
 
     def notify() -> None:
         if not stopped.done():

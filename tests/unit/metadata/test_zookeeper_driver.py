@@ -3,11 +3,13 @@
 import asyncio
 import random
 import socket
+import ssl
 import threading
 import time
 from collections.abc import Iterator
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from kazoo.handlers.threading import SequentialThreadingHandler
@@ -17,6 +19,7 @@ from bkctl.metadata.api import CreateOp, SessionState
 from bkctl.metadata.drivers import zookeeper_connection
 from bkctl.metadata.drivers.zookeeper import ZooKeeperTree
 from bkctl.metadata.drivers.zookeeper_connection import LoopHandler, Servers
+from bkctl.security.zookeeper_access import ZooKeeperAccess
 from tests.support.polling import eventually_async
 from tests.support.ports import free_port
 from tests.unit.metadata.fake_zookeeper import SilentServer, fake_zookeeper
@@ -68,6 +71,26 @@ async def test_the_second_attempt_at_each_server_gets_the_rest_of_the_session_ti
         handler.create_connection()
         handler.select([None], [], [], 60.0)
     assert limits == [2.0, 2.0, 6.0, 6.0]
+
+
+@pytest.mark.parametrize("count", [1, 3, 7])
+async def test_the_first_attempt_fits_a_distant_proxy_with_tls(count, monkeypatch) -> None:
+    """At 200 ms, a proxy with a password takes four round trips, TLS 1.2 two, and the session one."""
+    clock, connection, context = [0.0], Mock(), Mock()
+
+    async def open_socket(_host, _port):
+        clock[0] += 4 * 0.2
+        return connection
+
+    monkeypatch.setattr(zookeeper_connection, "time", SimpleNamespace(monotonic=lambda: clock[0]))
+    context.wrap_socket.side_effect = ssl.SSLEOFError
+    access = ZooKeeperAccess(context=lambda: context, proxy=SimpleNamespace(open_socket=open_socket))
+    handler = LoopHandler(asyncio.get_running_loop(), 10.0, access)
+    handler.servers = Servers([(f"zk{number}.test", 2181) for number in range(count)], 10.0, is_proxied=True)
+    with pytest.raises(ssl.SSLEOFError):
+        await asyncio.to_thread(handler.create_connection, address=("zk0.test", 2181))
+    context.wrap_socket.assert_called_once_with(connection, server_hostname="zk0.test")
+    assert connection.settimeout.call_args.args[0] > 3 * 0.2
 
 
 async def test_a_name_lookup_that_hangs_leaves_time_for_the_next_server(

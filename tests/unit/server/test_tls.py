@@ -7,12 +7,15 @@ from typing import Any
 
 import pytest
 
-from bkctl.errors import BookieHandleNotAvailableError, BookKeeperError
+from bkctl.client.transport import handshake
+from bkctl.errors import BookieHandleNotAvailableError, BookKeeperError, SecurityError
 from bkctl.formats import request_v3 as v3
+from bkctl.formats import start_tls
+from bkctl.formats.bookie_identity import BookieTarget
 from bkctl.formats.entry import master_key
 from bkctl.formats.pb import wire_pb2 as pb
 from bkctl.formats.result_code import ResultCode as E
-from bkctl.types import BookieId
+from bkctl.types import Address, BookieId
 from tests.support.certificates import Authority, authority
 from tests.support.embedded_bookie import Wire, add, read, running_bookie
 from tests.unit.server.auth_helpers import client_keys, pool_to
@@ -157,3 +160,25 @@ def test_a_rejected_client_gets_the_reason(
             await pool.close()
 
     asyncio.run(scenario())
+
+
+@pytest.mark.parametrize(
+    ("proof_required", "registered", "early"), [(True, True, b"\x16"), (False, True, b""), (True, False, b"")]
+)
+async def test_only_a_bkctl_bookie_gets_the_handshake_before_it_responds(
+    tmp_path, proof_required, registered, early
+):
+    received = asyncio.Queue()
+
+    async def serve(reader, writer):
+        await reader.readexactly(len(start_tls.REQUEST))
+        writer.write_eof()
+        received.put_nowait(await reader.read(1))
+        writer.close()
+
+    credentials = handshake.Credentials(client_keys(tmp_path, authority().write_pem(tmp_path / "keys")))
+    async with await asyncio.start_server(serve, "127.0.0.1", 0) as server:
+        target = BookieTarget(Address(*server.sockets[0].getsockname()), None, proof_required, registered)
+        with pytest.raises(SecurityError, match="closed after the START_TLS"):
+            await handshake.connect(asyncio.Protocol(), target, credentials)
+        assert await received.get() == early
