@@ -36,6 +36,7 @@ from bkctl.formats.service_info import ADMIN_GRPC
 from bkctl.metadata.registration import RegistrationClient
 from bkctl.runtime import connection_errors, resolver
 from bkctl.runtime.addresses import authority
+from bkctl.runtime.tasks import together
 from bkctl.runtime.tunnel import Tunnel
 from bkctl.types import Address, BookieId
 
@@ -345,12 +346,12 @@ async def connect(
         MetadataStoreError: the registration cannot be read.
         CorruptDataError: the registration is corrupt.
     """
-    info = await registration.service_info(bookie_id)
+    info, identity = await together(registration.service_info(bookie_id), registration.identity(bookie_id))
     endpoint = find_endpoint(info, ADMIN_GRPC, access)
     if endpoint is None:
         raise NotFoundError(f"bookie {bookie_id} offers no admin service")
     address = endpoint.address
-    client = AdminClient(endpoint, timeout_s=timeout_s, expected=await registration.identity(bookie_id))
+    client = AdminClient(endpoint, timeout_s=timeout_s, expected=identity)
     try:
         await client.describe()
     except BaseException as error:

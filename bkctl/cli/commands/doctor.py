@@ -38,7 +38,6 @@ app = single_command()
 
 _OF_ANY_MACHINE = (CheckArea.TIME, CheckArea.TLS)  # the other areas need a bookie's directories and settings
 
-_AT_ONCE = 8  # bookies
 
 _COLUMNS = [
     Column("area"),
@@ -307,13 +306,16 @@ async def _check_bookies(
     from bkctl.client.bookkeeper import client_over
     from bkctl.client.factory import temporary_pool
     from bkctl.client.reachability import probe_bookies
+    from bkctl.operations.bookies.common import measured_at_once
     from bkctl.runtime.tasks import map_concurrently
 
     try:
         async with metadata_store(uri) as store, temporary_pool(store.registration.locate, 3_000) as pool:
             bookies = (await store.registration.sets()).registered
             checks = await map_concurrently(
-                lambda each: check_bookie(pool.channel(each), store.registration), sorted(bookies), _AT_ONCE
+                lambda each: check_bookie(pool.channel(each), store.registration),
+                sorted(bookies),
+                measured_at_once(store),
             )
             if not any(check.state is CheckState.OK for found in checks for check in found):
                 async with client_over(store) as client:

@@ -127,6 +127,7 @@ def start(
                 None,
                 lambda admin, b: admin.wait_for_scrub(b, progress=progress),
                 everyone=False,
+                in_turn=True,  # all passes are running, but the progress line shows one
             )
         by_id = {row["bookie_id"]: row for row in ended.rows}
         responses.rows = [by_id.get(row["bookie_id"], row) for row in responses.rows]
@@ -169,13 +170,20 @@ def resume(bookies: Bookies = None, conf: ConfFile = None, all_bookies: AllBooki
 
 
 def _call_each(
-    uri: str, bookies: Bookies, conf: ConfFile, call: _Call, *, everyone: bool, change: str = ""
+    uri: str,
+    bookies: Bookies,
+    conf: ConfFile,
+    call: _Call,
+    *,
+    everyone: bool,
+    change: str = "",
+    in_turn: bool = False,
 ) -> BookieResponses:
 
     async def row_of(admin: "BookKeeperAdmin", bookie_id: BookieId) -> dict[str, Any]:
         return _row(await call(admin, bookie_id))
 
-    return for_each_bookie(uri, bookies, conf, row_of, everyone=everyone, change=change)
+    return for_each_bookie(uri, bookies, conf, row_of, everyone=everyone, change=change, in_turn=in_turn)
 
 
 def _row(found: ScrubStatus) -> dict[str, Any]:

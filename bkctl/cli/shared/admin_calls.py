@@ -53,6 +53,7 @@ def for_each_bookie(
     *,
     everyone: bool,
     change: str = "",
+    in_turn: bool = False,
 ) -> BookieResponses:
     """Call a method of the admin for each bookie; see `collect_rows`."""
     from bkctl.operations import BookKeeperAdmin
@@ -60,7 +61,9 @@ def for_each_bookie(
     async def call_admin(store: "MetadataStore", bookie_id: BookieId) -> dict[str, Any]:
         return await call(BookKeeperAdmin.from_store(store), bookie_id)
 
-    return run(collect_rows(uri, bookies, conf, call_admin, everyone=everyone, change=change))
+    return run(
+        collect_rows(uri, bookies, conf, call_admin, everyone=everyone, change=change, in_turn=in_turn)
+    )
 
 
 async def collect_rows(
@@ -71,21 +74,26 @@ async def collect_rows(
     *,
     everyone: bool,
     change: str = "",
+    in_turn: bool = False,
 ) -> BookieResponses:
     """Return a row for each bookie: `bookie_id` and the result of `call`, or `error` if others may respond.
 
     With `everyone`, all registered bookies are called if none is named. Raises the error of a single bookie;
     BadInputError if none is named, NotFoundError if none is registered.
 
-    `change` describes a changing call for --dry-run; the names of the bookies follow it.
+    `change` describes a changing call for --dry-run; the names of the bookies follow it. The calls are
+    concurrent, except `in_turn`, which is for long work that should load only one bookie at a time.
     """
+    from bkctl.runtime.tasks import map_concurrently
+
     async with metadata_store(uri) as store:
         wanted = await _wanted(store, bookies, conf, everyone=everyone)
         if change and is_dry_run():
             await _check_reachable(store, wanted)
             preview(f"{change} {', '.join(wanted)}")
         answers = BookieResponses()
-        for bookie_id in wanted:
+
+        async def row_of(bookie_id: BookieId) -> Row:
             try:
                 found = await call(store, bookie_id)
             except BkctlError as error:
@@ -93,19 +101,25 @@ async def collect_rows(
                     raise
                 found = {"error": str(error)}
                 answers.failed += 1
-            answers.rows.append({"bookie_id": bookie_id} | found)
+            return {"bookie_id": bookie_id} | found
+
+        answers.rows = await map_concurrently(row_of, wanted, 1 if in_turn else control.CALLS_AT_ONCE)
         return answers
 
 
 async def _check_reachable(store: "MetadataStore", bookies: Sequence[BookieId]) -> None:
     """Make a dry run fail as the change would, if an admin service cannot be reached."""
-    errors = []
-    for bookie_id in bookies:
+    from bkctl.runtime.tasks import map_concurrently
+
+    async def error_of(bookie_id: BookieId) -> BkctlError | None:
         try:
             await control.read_mode(store, bookie_id)
         except BkctlError as error:
-            errors.append(error)
-    predict_failures(errors, len(bookies))
+            return error
+        return None
+
+    errors = await map_concurrently(error_of, bookies, control.CALLS_AT_ONCE)
+    predict_failures([error for error in errors if error is not None], len(bookies))
 
 
 async def _wanted(

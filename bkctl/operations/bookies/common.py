@@ -13,6 +13,8 @@ if TYPE_CHECKING:
 
 DEFAULT_GRACE_S = 30.0  # the default of upstream's openLedgerRereplicationGracePeriod
 
+_MEASURED_MIN, _MEASURED_MAX = 8, 128
+
 
 def parse_bookie_id(name: str) -> BookieId:
     """Validate a bookie id. Raises BadInputError."""
@@ -71,6 +73,14 @@ def without_notices(progress: ProgressCallback | None) -> ProgressCallback | Non
     if progress is None:
         return None
     return lambda event: progress(event) if isinstance(event, Progress) else None
+
+
+def measured_at_once(store: "MetadataStore") -> int:
+    """Return how many bookies can be timed concurrently before this process distorts their latencies.
+
+    Its own work matters less at a distance, so each millisecond of a round trip allows a further bookie.
+    """
+    return min(_MEASURED_MIN + int(store.tree.pace.round_trip_s * 1000), _MEASURED_MAX)
 
 
 async def measure_ms(work: Callable[[], Awaitable[object]]) -> float:

@@ -22,6 +22,8 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 U = TypeVar("U")
 
+CALLS_AT_ONCE = 64  # with TLS or a proxy, each call to an admin service needs four file descriptors
+
 
 @dataclass(frozen=True, slots=True)
 class BookieMode:

@@ -13,11 +13,13 @@ from bkctl.client.reader import FIRST_ENTRY_ID
 from bkctl.client.transport.handshake import Credentials
 from bkctl.client.transport.pool import BookiePool
 from bkctl.errors import BkctlError, BookieHandleNotAvailableError, SecurityError
+from bkctl.metadata.api import ITEMS_AT_ONCE
 from bkctl.metadata.store import MetadataStore
-from bkctl.operations.bookies.common import measure_ms
+from bkctl.operations.bookies.common import measure_ms, measured_at_once
 from bkctl.operations.bookies.scratch_ledger import ScratchLedger, scratch_ledger
 from bkctl.operations.progress import ProgressCallback, report_step
 from bkctl.runtime import connection_errors, resolver, running_time
+from bkctl.runtime.batches import batched
 from bkctl.runtime.histogram import Histogram
 from bkctl.runtime.tasks import for_each
 from bkctl.types import Address, BookieId, EntryId
@@ -27,7 +29,6 @@ if TYPE_CHECKING:
     from bkctl.security.tls import ReloadingContext
 
 _TIMEOUT_MS = 5_000
-_BOOKIES_AT_ONCE = 8  # with more, this process would be the bottleneck
 _STEPS = ("connect", "tls", "info", "add", "read")
 _PAYLOAD = bytes(1024)
 
@@ -86,6 +87,7 @@ class _Target:
     min_ns: dict[str, int] = field(default_factory=dict)
     errors: dict[str, str] = field(default_factory=dict)  # the last error of each step
     last_round: dict[str, str] = field(default_factory=dict)  # the time or the error of each step
+    cleanup: AsyncExitStack = field(default_factory=AsyncExitStack)  # deletes the ledger
     ledger: ScratchLedger | None = None
     entry_id: EntryId = FIRST_ENTRY_ID
 
@@ -125,9 +127,13 @@ async def ping(
         steps = ["connect", *["tls"] * bool(pool.credentials.keys), "info", *["add", "read"] * write]
         cleanup.callback(lambda: result.latencies.extend(t.summarize(s) for t in targets for s in steps))
         if write:
-            for target in targets:
+
+            async def create_ledger(target: _Target) -> None:
                 ledger = scratch_ledger(store, pool, target.bookie_id, timeout_ms=_TIMEOUT_MS)
-                target.ledger = await cleanup.enter_async_context(ledger)
+                target.ledger = await target.cleanup.enter_async_context(ledger)
+
+            cleanup.push_async_callback(_delete_ledgers, targets)
+            await for_each(create_ledger, targets, ITEMS_AT_ONCE, finish_started=True)
         update = cleanup.enter_context(report_step(progress, "rounds", count or None))
 
         async def one_round(target: _Target, number: int) -> None:
@@ -137,9 +143,17 @@ async def ping(
                 update(number, f"{target.bookie_id} {number}: {outcomes}")
 
         for number in itertools.count() if count == 0 else range(count + 1):  # round 0 opens the connections
-            await for_each(partial(one_round, number=number), targets, _BOOKIES_AT_ONCE)
+            await for_each(partial(one_round, number=number), targets, measured_at_once(store))
             if number and number != count:
                 await asyncio.sleep(interval_s)
+
+
+async def _delete_ledgers(targets: list[_Target]) -> None:
+    async with AsyncExitStack() as groups:  # a failed deletion must not prevent the others
+        for group in batched([target.cleanup for target in targets], ITEMS_AT_ONCE):
+            groups.push_async_callback(
+                for_each, AsyncExitStack.aclose, group, ITEMS_AT_ONCE, finish_started=True
+            )
 
 
 async def _run_round(target: _Target, store: MetadataStore, pool: BookiePool, *, counted: bool) -> None:

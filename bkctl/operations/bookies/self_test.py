@@ -12,18 +12,18 @@ from functools import partial
 from bkctl.client.bookkeeper import BookKeeper
 from bkctl.errors import BkctlError, CorruptDataError, LedgerFencedError
 from bkctl.formats.entry import Digester
-from bkctl.operations.bookies.common import measure_ms
+from bkctl.operations.bookies.common import measure_ms, measured_at_once
 from bkctl.operations.bookies.scratch_ledger import scratch_ledger
 from bkctl.operations.ledgers.create import NewLedger, create_or_undo
 from bkctl.operations.progress import ProgressCallback, report_step
 from bkctl.placement.selection import hosts_suffice
 from bkctl.quorum.schedule import RoundRobinSchedule
-from bkctl.runtime.tasks import for_each
+from bkctl.runtime.tasks import for_each, together
 from bkctl.types import BookieId, DigestType, EntryId, LedgerId
 
 _ENTRIES_MIN = 10  # of a ledger
 _REPLICAS_MAX = 3  # of an entry of the ledger that spans all bookies
-_BOOKIES_AT_ONCE = 8  # with more, this process would be the bottleneck
+_EXTRA_AT_ONCE = 128  # the further entries of a large ensemble are not timed
 
 
 @dataclass(slots=True)
@@ -81,9 +81,9 @@ class _Ledger:
 async def self_test(client: BookKeeper, result: SelfTestResult, progress: ProgressCallback | None) -> None:
     """Run the tests with the client's timeouts. Each finished test is added to `result` at once."""
     cases = result.cases
-    listed = await client.metadata.registration.sets()
+    listed, known = await together(client.metadata.registration.sets(), client.metadata.cookies.list())
     writable, readonly = sorted(listed.writable), sorted(listed.readonly - listed.writable)
-    lost = sorted({*await client.metadata.cookies.list()}.difference(writable, readonly))
+    lost = sorted({*known}.difference(writable, readonly))
     cases += [SelfTestCase(b, "ro", error="it is read-only", bookies=[b]) for b in readonly]
     cases += [SelfTestCase(b, "lost", error="it is not registered", bookies=[b]) for b in lost]
     with report_step(progress, "bookies", len(cases) + len(writable) + 1) as update:
@@ -92,7 +92,7 @@ async def self_test(client: BookKeeper, result: SelfTestResult, progress: Progre
             cases.append(await _run_case(client, bookie_id, partial(_on_one_bookie, client, bookie_id)))
             update(len(cases), bookie_id)
 
-        await for_each(test_one, writable, _BOOKIES_AT_ONCE, finish_started=True)
+        await for_each(test_one, writable, measured_at_once(client.metadata), finish_started=True)
         names: list[str] = [*writable, *readonly, *lost]
         cases.sort(key=lambda case: names.index(case.name))
         passed = [case.name for case in cases if case.state == "ok"]
@@ -132,7 +132,7 @@ async def _on_ensemble(client: BookKeeper, passed: Sequence[str]) -> AsyncIterat
 
         async def read_replicas(entry_id: EntryId) -> list[bytes]:
             channels = [client.pool.channel(ensemble[index]) for index in schedule.write_set(entry_id)]
-            bodies = [await channel.read_entry(ledger_id, entry_id) for channel in channels]
+            bodies = await together(*(channel.read_entry(ledger_id, entry_id) for channel in channels))
             return [digester.open_entry(body, ledger_id, entry_id) for body in bodies]
 
         async def add(payload: bytes) -> EntryId:
@@ -180,9 +180,13 @@ async def _exercise(client: BookKeeper, ledger: _Ledger, case: SelfTestCase) -> 
             )
 
     case.failed_step = "write"
-    case.write_ms = _median([await measure_ms(partial(ledger.add, payload)) for payload in payloads])
+    case.write_ms = _median(
+        [await measure_ms(partial(ledger.add, payload)) for payload in payloads[:_ENTRIES_MIN]]
+    )
+    await for_each(ledger.add, payloads[_ENTRIES_MIN:], _EXTRA_AT_ONCE)
     case.failed_step = "read"
-    case.read_ms = _median([await measure_ms(partial(read, n)) for n in range(end + 1)])
+    case.read_ms = _median([await measure_ms(partial(read, n)) for n in range(_ENTRIES_MIN)])
+    await for_each(read, range(_ENTRIES_MIN, end + 1), _EXTRA_AT_ONCE)
     case.failed_step = "recover"
     case.recover_ms = await measure_ms(recover)
     await read(end)

@@ -275,19 +275,24 @@ def _add_metrics(uri: str, made: _Bundle) -> None:
 async def _metrics(uri: str, made: _Bundle) -> dict[str, str]:
     """Return the metrics of the registered bookies by file name."""
     from bkctl.cli.context import metadata_store
+    from bkctl.operations.bookies.control import CALLS_AT_ONCE
     from bkctl.runtime import connection_errors, running_time
+    from bkctl.runtime.tasks import for_each
 
     texts: dict[str, str] = {}
     async with metadata_store(uri) as store:
         registered = sorted((await store.registration.sets()).registered)
-        for bookie_id in registered[:_BOOKIES_MAX]:
+
+        async def fetch(bookie_id: BookieId) -> None:
             try:
                 async with running_time.timeout(_ANSWER_S):
                     suffix, text = await _metrics_of(store.registration, bookie_id)
                 texts[f"{bookie_id}.{suffix}"] = text
             except (BkctlError, OSError) as error:
                 made.missing[f"metrics of {bookie_id}"] = connection_errors.reason(error)
-    return texts
+
+        await for_each(fetch, registered[:_BOOKIES_MAX], CALLS_AT_ONCE)
+    return dict(sorted(texts.items()))
 
 
 async def _metrics_of(registration: "RegistrationClient", bookie_id: BookieId) -> tuple[str, str]:

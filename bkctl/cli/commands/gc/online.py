@@ -144,7 +144,9 @@ def run(
 
     uri = metadata_uri_to_change(stored=False)
     change = f"starts garbage collection{' with compaction' * (minor or major or force)} on"
-    answers = run_coroutine(collect_rows(uri, bookies, conf, call, everyone=all_bookies, change=change))
+    answers = run_coroutine(
+        collect_rows(uri, bookies, conf, call, everyone=all_bookies, change=change, in_turn=wait)
+    )
     emit_status("GcRunList", answers.rows, _RUN_COLUMNS)
     if not wait:
         note("to follow it: bkctl gc status")

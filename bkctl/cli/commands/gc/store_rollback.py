@@ -20,6 +20,7 @@ from bkctl.runtime.text import count_of, format_range
 if TYPE_CHECKING:
     from bkctl.admin.http.client import HttpAdminClient
     from bkctl.admin.rpc.client import AdminClient
+    from bkctl.metadata.store import MetadataStore
 
 _RANGES_MAX = 20  # on a terminal or in a prompt
 
@@ -122,11 +123,19 @@ def release(
             expected=str(count),
             given=confirmed,
         )
-        for row in retaining:
-            run_on_store(uri, partial(gc.release_ledgers, bookie_id=row["bookie_id"], count=row["retained"]))
+        run_on_store(uri, partial(_release_all, retaining=retaining))
     rows = [{**row, "released": not is_dry_run() and bool(row.get("retained"))} for row in answers.rows]
     emit("GcRetainedList", rows, _RELEASE_COLUMNS)
     answers.finish()
+
+
+async def _release_all(store: "MetadataStore", retaining: list[Row]) -> None:
+    from bkctl.runtime.tasks import for_each
+
+    async def release_one(row: Row) -> None:
+        await gc.release_ledgers(store, bookie_id=row["bookie_id"], count=row["retained"])
+
+    await for_each(release_one, retaining, control.CALLS_AT_ONCE, finish_started=True)
 
 
 async def _retained(admin: "AdminClient") -> dict[str, Any]:
