@@ -45,8 +45,11 @@ class Unreachable:
 
     count: int
     example: str
+    is_proxy: bool = False  # the client's proxy has failed, possibly after some bookies had responded
 
     def __str__(self) -> str:
+        if self.is_proxy:
+            return f"the state of the bookies is unknown, because {self.example}"
         if self.count == 1:
             subject, alternative = "the only registered bookie is", "it hangs or has just failed"
         else:
@@ -62,8 +65,12 @@ def find_unreachable(registered: Collection[str], failures: Mapping[str, Failure
     """Return the finding if requests to all `registered` bookies have failed without a response.
 
     A bookie that is not in `failures` has responded, or may still do so. If none is registered, the metadata
-    proves that the bookies are down.
+    proves that the bookies are down. One failure of the proxy suffices, because the other failures may be
+    connections that ended with it.
     """
+    for name, failure in failures.items():
+        if failure.fault is ConnectionFault.PROXY and name in registered:
+            return Unreachable(len(registered), strip_bookie_prefix(failure.message, name), is_proxy=True)
     if not registered or any(each not in failures or failures[each].is_response for each in registered):
         return None
     first = min(registered)

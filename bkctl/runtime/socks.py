@@ -25,8 +25,9 @@ _GREETING_S = 4.0  # less than the timeout of an admin call, so that its error c
 _HOST = re.compile(r"[\w.-]{1,253}")
 _FIELD_BYTES_MAX = 255
 _ADDRESS_BYTES: dict[int, int] = {socks5.AddressType.IPV4: 4, socks5.AddressType.IPV6: 16}
-_TARGET_FAILURES: dict[int | None, str] = {
+_TARGET_FAILURES: dict[int, str] = {
     socks5.ReplyCode.GENERAL_FAILURE: "the connection failed",
+    socks5.ReplyCode.CONNECTION_NOT_ALLOWED: "its rules forbid this address",
     socks5.ReplyCode.NETWORK_UNREACHABLE: "network is unreachable",
     socks5.ReplyCode.HOST_UNREACHABLE: "the host is unknown or unreachable",
     socks5.ReplyCode.CONNECTION_REFUSED: "connection refused",
@@ -79,7 +80,7 @@ class SocksProxy:
         """Return a non-blocking socket that leads to a host. The caller limits the time.
 
         Raises:
-            ProxyError: The proxy is unavailable, or has rejected this client or its request.
+            ProxyError: The proxy is unavailable, or has rejected this client.
             OSError: The proxy works, but cannot connect to the host.
         """
         try:
@@ -145,10 +146,9 @@ class SocksProxy:
                 reply += await _receive(connection, _ADDRESS_BYTES.get(reply[3], 1 + reply[4]) + 1)
             socks5.ConnectReply.loads(reply)
         except ReplyError as error:
-            if error.error_code in _TARGET_FAILURES:
-                return _TARGET_FAILURES[error.error_code]
-            refusal = f"rejects the request: {str(error).lower()}"
-            raise self._error(_NOT_SOCKS if error.error_code is None else refusal) from None
+            if error.error_code is None:
+                raise self._error(_NOT_SOCKS) from None
+            return _TARGET_FAILURES.get(error.error_code, str(error).lower())
         except ValueError:
             raise self._error(_NOT_SOCKS) from None
         except OSError:

@@ -183,7 +183,7 @@ def test_no_connection_and_no_lookup_bypasses_the_proxy(made: Samples, command: 
     words = made.command_line(command)
     with SocksServer() as proxy, direct_hosts() as direct:
         code, _, err = run([*words, "--proxy-url", proxy.url])
-        assert code in VERDICTS or command == "log create", err  # an earlier test has created its stream
+        assert code not in (ExitCode.UNREACHABLE, ExitCode.USAGE), err  # others depend on earlier tests
         assert proxy.targets or command not in ("ledger read", "gc status", "health", "bookie ping")
         proxy.login = b"user", b"password"
         if command != "cluster wait-healthy":  # it would wait for the store

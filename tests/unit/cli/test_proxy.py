@@ -90,6 +90,7 @@ def test_a_child_inherits_a_proxy_and_otherwise_gets_no_new_key(bkctl, monkeypat
     assert shown(bkctl) == "socks5://parent.test"
 
 
+@pytest.mark.system
 def test_only_the_contexts_file_has_the_password(bkctl, uri, url, tmp_path):
     results = [
         bkctl("context", "add", "prod", uri, "--proxy-url", url),

@@ -39,9 +39,9 @@ class Registrations:
 class Racks:
     """A topology with one bookie, `b`, which has registered the name `pod`."""
 
-    def __init__(self, directory, monkeypatch):
+    def __init__(self, directory, monkeypatch, **options):
         self.registrations = Registrations({"b": "pod"})
-        settings = ClientSettings(rack_script=script(directory, BY_ADDRESS))
+        settings = ClientSettings(rack_script=script(directory, BY_ADDRESS), **options)
         self._topology = Topology(None, self.registrations, settings)
         self._skipped_s, loop = 0, asyncio.get_running_loop()
         monkeypatch.setattr(loop, "time", lambda time=loop.time: time() + self._skipped_s)
@@ -59,6 +59,14 @@ async def test_a_failed_lookup_is_a_fault_until_the_name_resolves(tmp_path, monk
     assert await racks.after(0) == "the rack of bookie b is unknown: unknown host pod"
     name_server.records["pod"] = ["192.0.2.1"]
     assert await racks.after(0) == "/r1"
+
+
+async def test_behind_a_proxy_no_rack_comes_from_a_local_lookup(tmp_path, monkeypatch, name_server):
+    name_server.records["pod"] = ["192.0.2.1"]
+    racks = Racks(tmp_path, monkeypatch, proxy_url="socks5://gateway.test")
+    assert "needs the IP address of pod, which a proxy does not report" in await racks.after(0)
+    racks.registrations.change("b", "192.0.2.3")
+    assert (await racks.after(0), name_server.queries) == ("/r3", {})
 
 
 async def test_a_lost_bookie_without_a_record_is_no_fault(tmp_path, monkeypatch, name_server):

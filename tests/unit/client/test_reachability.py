@@ -114,3 +114,12 @@ async def test_the_finding_replaces_an_outcome_that_depends_on_bookies(seconds, 
 
     with pytest.raises(expected):
         await with_bookies(Client(DROPPED), query())
+
+
+def test_a_proxy_that_fails_between_two_probes_is_no_evidence_about_any_bookie():
+    failures = {
+        "b2": Failure("connection lost"),
+        "b3": Failure("bookie b3: the proxy failed", ConnectionFault.PROXY),
+    }
+    found = find_unreachable(["b1", "b2", "b3"], failures)
+    assert str(found) == "the state of the bookies is unknown, because the proxy failed"

@@ -77,7 +77,7 @@ async def test_the_proxy_gets_the_host_and_the_caller_all_later_bytes(runner, pr
         ({"login": (b"me", b"pw")}, "", "requires authentication", ConnectionFault.PROXY),
         ({"login": (b"me", b"pw")}, "me:s3cret@", "rejects the user or the password", ConnectionFault.PROXY),
         ({"greeting": b"\5\xff"}, "me:s3cret@", "accepts no password", ConnectionFault.PROXY),
-        ({"reply": b"\5\2"}, "", "rejects the request: connection not allowed", ConnectionFault.PROXY),
+        ({"reply": b"\5\2"}, "", "cannot connect to it: its rules forbid", None),
         ({"exits": True}, "", "is unreachable: connection refused", ConnectionFault.PROXY),
         ({"reply": b"\5\5"}, "", "cannot connect to it: connection refused", None),
         ({"reply": b""}, "", "cannot connect to it: the port is closed", None),
