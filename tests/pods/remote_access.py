@@ -131,7 +131,7 @@ def _watch_the_cluster(laptop: Laptop) -> None:
         json.dumps(json.loads(laptop.run("top --once --timeout 120 -o json"))).count('"source": "admin"') == 3
     )
     top = TerminalCommand(
-        shlex.join(["env", "TERM=xterm-256color", *laptop.command, "top"]), os.environ, typed=" "
+        shlex.join(["env", "TERM=xterm-256color", *laptop.command, "top"]), os.environ, typed="1"
     )
     eventually(lambda: "3 rw" in top.printed() or top.has_exited(), "top shows the bookies")
     assert not top.has_exited(), top.printed()

@@ -133,10 +133,11 @@ def direct_hosts() -> Iterator[set[str]]:
     tests/unit/runtime/test_resolver.py shows that every connection starts with one of these functions.
     """
     found: set[str] = set()
+    of_earlier_tests = set(threading.enumerate()) - {threading.current_thread()}
 
     def guarded(function):
         def call(host, *arguments, **options):
-            if host != ADDRESS:
+            if host != ADDRESS and threading.current_thread() not in of_earlier_tests:
                 found.add(host)
                 raise resolver.NameLookupError(socket.EAI_NONAME, host)
             return function(host, *arguments, **options)

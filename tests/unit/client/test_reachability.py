@@ -27,7 +27,8 @@ def test_only_registered_bookies_without_any_response_are_unreachable() -> None:
             bookies = dict(zip("abc", outcomes, strict=False))
             failures = {name: Failure("failed", each) for name, each in bookies.items() if each != "ok"}
             found = find_unreachable(bookies, failures | {"lost": Failure("failed")})
-            assert bool(found) == (count > 0 and {"ok", *_RESPONSES}.isdisjoint(outcomes)), outcomes
+            none_responds = count > 0 and {"ok", *_RESPONSES}.isdisjoint(outcomes)
+            assert bool(found) == (none_responds or ConnectionFault.PROXY in outcomes), outcomes
 
 
 def test_the_message_names_a_reason_and_both_causes() -> None:
