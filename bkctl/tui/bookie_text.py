@@ -64,6 +64,8 @@ def note_text(frame: Frame, bookie: Bookie) -> Text:
     if bookie.bookie_id in frame.failures.bookies:
         age = bookie.space.age_ms(frame.now_ms)
         return Text("not responding" if age is None else f"last seen {numbers.span(age)} ago", palette.error)
+    if frame.snapshot.reaches_no_bookie:
+        return Text("registered", palette.muted)
     if statistics is None:
         silent = bookie.statistics.error is not None or bookie.statistics.read_ms is not None
         return Text("reports no statistics" if silent else "", palette.muted)

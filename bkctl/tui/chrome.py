@@ -82,6 +82,8 @@ class StateLine(Widget):
             number = states[word]
             if number or word == "rw":
                 left.append(f"{number} {word} ", palette.of_condition(word) if number else palette.error)
+        if snapshot.reaches_no_bookie:
+            left.append(" see --proxy-url ", palette.muted)
         for words in (3, 2, 1):  # drop the less important parts until the line fits
             right = _freshness(frame, self._mode, words)
             available = self.size.width - right.cell_len

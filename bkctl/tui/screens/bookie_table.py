@@ -90,6 +90,11 @@ class BookieTable(RowTable[Bookie]):
     def _state(self, bookie: Bookie) -> str:
         return bookie.condition if self._frame is None else state_of(bookie, self._frame.snapshot)
 
+    def _state_cell(self, bookie: Bookie, palette: Palette, _width: int) -> Text:
+        word = self._state(bookie)
+        is_unconfirmed = word in ("rw", "ro") and not bookie.reachable
+        return Text(f"? {word}", palette.muted) if is_unconfirmed else state_text(word, palette)
+
     def _note(self, bookie: Bookie) -> Text:
         return Text() if self._frame is None else note_text(self._frame, bookie)
 
@@ -113,7 +118,7 @@ class BookieTable(RowTable[Bookie]):
         return [
             Column("bookie", "BOOKIE", 16, lambda b: b.bookie_id, flexible=True, width_max=40, names=True),
             Column(
-                "state", "STATE", 7, self._state, lambda b, p, w: state_text(self._state(b), p), current=True,
+                "state", "STATE", 7, self._state, self._state_cell, current=True,
             ),
             Column("disk", "DISK", 13, _used, _disk, type=ValueType.RATIO),
             Column(

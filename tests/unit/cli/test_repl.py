@@ -6,6 +6,7 @@ import random
 import shlex
 import subprocess
 import sys
+import threading
 from contextlib import nullcontext
 from unittest.mock import MagicMock, Mock
 
@@ -414,3 +415,13 @@ def test_an_idle_status_line_rechecks_a_problem_a_few_times(uri, monkeypatch, co
         clock.return_value += 30
         background.recheck_problem()
     assert (start.call_count, background.health()[0]) == (len(codes), state)
+
+
+def test_the_status_line_reports_that_no_bookie_is_reachable(uri, monkeypatch):
+    rows = b'{"code": "NO_BOOKIE_REACHABLE", "muted": false}', b'{"code": "AUDI'
+    monkeypatch.setattr("subprocess.Popen", Mock(return_value=MagicMock(returncode=10, stdout=rows)))
+    checked = threading.Event()
+    background = Background(new_session(metadata_uri=uri), checked.set)
+    background.check_health()
+    checked.wait()
+    assert background.health()[0] == "no bookie reachable"

@@ -227,7 +227,7 @@ async def _write(
     ids: TextIO | None,
 ) -> Row:
     from bkctl.client.bookkeeper import BookKeeper
-    from bkctl.client.reachability import require_bookies
+    from bkctl.client.reachability import require_bookies, with_bookies
     from bkctl.operations.ledgers.appender import EntryAppender
     from bkctl.operations.ledgers.create import attach_writer
     from bkctl.operations.ledgers.discard import discard_if_empty
@@ -239,10 +239,12 @@ async def _write(
         close_linger_ms=_LINGER_MS,
         frame_bytes_max=source.frame_bytes,
     ) as client:
-        await require_bookies(client)
         if existing is None:
+            # The client keeps the bookies and racks that this reads, so the creation need not wait for them.
+            await with_bookies(client, wanted.check(client, None, stays_open=keep_open))
             writer = await wanted.create(client, keep_open=keep_open, progress=show_notice)
         else:
+            await require_bookies(client)
             metadata = await _claim(client.metadata.ledgers, existing, wanted)
             writer = attach_writer(client, existing, metadata)
         appender = EntryAppender(writer, ids)
