@@ -2,6 +2,7 @@
 
 from collections.abc import Iterable
 from dataclasses import replace
+from functools import partial
 
 from bkctl.client.bookkeeper import BookKeeper
 from bkctl.config.security import admin_access
@@ -15,7 +16,7 @@ from bkctl.errors import (
 from bkctl.formats.entry import Digester
 from bkctl.formats.recovery_adds import RecoveryAdds
 from bkctl.formats.service_info import ADMIN_GRPC
-from bkctl.inspection.facts import BookieStatus, LacResponse, validate_metadata
+from bkctl.inspection.facts import BookieStatus, BookieStatuses, LacResponse, validate_metadata
 from bkctl.inspection.survey_batch import shared_read
 from bkctl.quorum.lac import NEGATIVE
 from bkctl.replicas.reader import NO_RESPONSE
@@ -48,17 +49,12 @@ async def query_bookies(
     ledger_id: LedgerId,
     bookie_ids: Iterable[BookieId],
     digester: Digester,
-    *,
-    fences: bool = True,
 ) -> dict[BookieId, BookieStatus]:
-    """Query each bookie, with `fences` also for whether the ledger is fenced. Raises MetadataStoreError."""
+    """Query each bookie for its LAC and its last entry. Raises MetadataStoreError."""
 
     async def ask(bookie_id: BookieId) -> BookieStatus:
         answer, lac, last, error = await query_lac(client, ledger_id, bookie_id, digester)
-        status = BookieStatus(bookie_id, "", answer, lac, last, error=error)
-        if fences and answer is not LacResponse.SILENT:
-            return await _with_admin_state(client, ledger_id, status)
-        return status
+        return BookieStatus(bookie_id, "", answer, lac, last, error=error)
 
     sets, found = await together(
         shared_read(client, "registrations", client.metadata.registration.sets),
@@ -89,6 +85,15 @@ async def query_lac(
         return LacResponse.SILENT, None, None, str(error)
     except BookKeeperError as error:
         return LacResponse.ERROR, None, None, str(error)
+
+
+async def with_admin_states(
+    client: BookKeeper, ledger_id: LedgerId, statuses: BookieStatuses
+) -> BookieStatuses:
+    """Complete the statuses of the responding bookies, for example with whether the ledger is fenced."""
+    responding = [each for each in statuses.values() if each.response is not LacResponse.SILENT]
+    found = await map_concurrently(partial(_with_admin_state, client, ledger_id), responding, BOOKIES_AT_ONCE)
+    return {**statuses, **{each.bookie_id: each for each in found}}
 
 
 async def _with_admin_state(client: BookKeeper, ledger_id: LedgerId, status: BookieStatus) -> BookieStatus:

@@ -99,7 +99,7 @@ async def _observe(
     if metadata.closed or not watch_s:
         return await survey_replicas(client, ledger_id, password=password, metadata=metadata), None
     digester = checked_digester(ledger_id, metadata, password)
-    before = await query_bookies(client, ledger_id, metadata.last_segment.ensemble, digester, fences=False)
+    before = await query_bookies(client, ledger_id, metadata.last_segment.ensemble, digester)
     await asyncio.sleep(watch_s)
     found = await survey_replicas(client, ledger_id, password=password)
     if found.metadata.closed:

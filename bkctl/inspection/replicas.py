@@ -16,6 +16,7 @@ from bkctl.inspection.bookie_status import (
     checked_digester,
     query_bookies,
     read_valid_metadata,
+    with_admin_states,
 )
 from bkctl.inspection.facts import LacResponse, Replica, ReplicaSurvey, known_end
 from bkctl.inspection.survey_batch import list_pool
@@ -29,7 +30,7 @@ from bkctl.replicas.checker import (
     Sampling,
     StripeReport,
 )
-from bkctl.runtime.tasks import for_each
+from bkctl.runtime.tasks import for_each, together
 from bkctl.types import BookieId, BookieIndex, LedgerId, LedgerMetadata
 
 _LONG_LISTS_AT_ONCE = 2  # the longest ones take 100 to 300 MB each
@@ -93,13 +94,17 @@ async def survey_metadata(
     """
     digester = checked_digester(ledger_id, metadata, password)
     bookie_ids = dict.fromkeys(b for segment in metadata.segments for b in segment.ensemble)
-    statuses = await query_bookies(client, ledger_id, bookie_ids, digester, fences=fences)
+    statuses = await query_bookies(client, ledger_id, bookie_ids, digester)
     known = known_end(metadata, statuses)
     end = known if end is None or metadata.closed else min(known, end)
     until = end if last is None else min(last, end)
     found = ReplicaSurvey(ledger_id, metadata, end, statuses)
     sampling = Sampling.NONE if not one_by_one else Sampling.ENDS if ends_only else Sampling.ALL
-    return await _survey_bookies(client, found, sampling, first, until, beyond=last is None)
+    surveying = _survey_bookies(client, found, sampling, first, until, beyond=last is None)
+    if not fences:
+        return await surveying
+    found, completed = await together(surveying, with_admin_states(client, ledger_id, statuses))
+    return replace(found, statuses=completed)
 
 
 async def survey_bookie(
@@ -107,7 +112,7 @@ async def survey_bookie(
 ) -> ReplicaSurvey:
     """Survey one bookie of `metadata`. An unclosed ledger is checked up to this bookie's last entry."""
     statuses = await query_bookies(
-        client, ledger_id, [bookie_id], checked_digester(ledger_id, metadata, None), fences=False
+        client, ledger_id, [bookie_id], checked_digester(ledger_id, metadata, None)
     )
     last = statuses[bookie_id].last_entry_id
     end = metadata.last_entry_id if metadata.closed else -1 if last is None else last

@@ -85,7 +85,7 @@ async def check_restorable(
     if obstacle is None and not metadata.closed:
         # The lists show nothing of entries after the LAC, and a bookie may have deleted these just before.
         last, digester = metadata.last_segment.ensemble, Digester.of(metadata)
-        obstacle = _end_in_doubt(found, await query_bookies(client, ledger_id, last, digester, fences=False))
+        obstacle = _end_in_doubt(found, await query_bookies(client, ledger_id, last, digester))
     return Restorability(decommissioned_obstacle(leaving[0]) if obstacle and leaving else obstacle, lacking)
 
 

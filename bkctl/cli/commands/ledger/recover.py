@@ -25,16 +25,24 @@ from bkctl.cli.shared import ledger_sentences
 from bkctl.cli.shared.id_lists import listed_ledgers
 from bkctl.cli.shared.ledger_rows import with_stream
 from bkctl.cli.traits import Traits
-from bkctl.errors import BkctlError, ConflictError, NotEnoughBookiesError, UnauthorizedAccessError
+from bkctl.errors import (
+    BkctlError,
+    ConflictError,
+    MetadataStoreError,
+    NotEnoughBookiesError,
+    UnauthorizedAccessError,
+)
 from bkctl.operations.progress import ProgressCallback, report_step
 from bkctl.runtime.text import count_of
-from bkctl.types import LedgerId, LedgerMetadata
+from bkctl.types import BookieId, LedgerId, LedgerMetadata
 
 if TYPE_CHECKING:
     from bkctl.client.bookkeeper import BookKeeper
     from bkctl.client.recovery import RecoveryReport
     from bkctl.metadata.store import MetadataStore
     from bkctl.operations.ledgers.impact import LedgerImpact
+
+_Ensembles = dict[LedgerId, tuple[BookieId, ...]]
 
 _RECOVERIES_AT_ONCE = 64
 _RECOVERY_COLUMNS = [
@@ -84,11 +92,11 @@ def _stop_writers(kind: str, ledgers: list[str], password_file: Path | None, *, 
     check_columns(columns)
     password, uri = read_password(password_file), metadata_uri_to_change()
     impact, unclosed = _impact(uri, ledger_ids, password)
-    if changed := ledger_ids if fence_only else unclosed:
+    if changed := ledger_ids if fence_only else list(unclosed):
         plan = _describe_plan(changed, is_list=is_list, fence_only=fence_only) + impact.users
         confirm.confirm_change(plan, (describe_target(each, impact) for each in changed if is_list))
     outcomes = run_on_client(
-        uri, partial(_recover_all, ledger_ids, set(unclosed), password, fence_only=fence_only)
+        uri, partial(_recover_all, ledger_ids, unclosed, password, fence_only=fence_only)
     )
     if not is_list:
         raise_failures(outcomes)
@@ -121,15 +129,15 @@ def _outcome_row(ledger_id: LedgerId, outcome: Row | BkctlError, *, is_list: boo
 
 def _impact(
     uri: str, ledger_ids: Sequence[LedgerId], password: bytes | None
-) -> "tuple[LedgerImpact, list[LedgerId]]":
-    """Return what depends on the ledgers, and those of them that are not closed."""
+) -> "tuple[LedgerImpact, _Ensembles]":
+    """Return what depends on the ledgers, and the last ensembles of those that are not closed."""
     import asyncio
 
     from bkctl.client.reachability import require_bookies
     from bkctl.operations.ledgers.impact import measure_impact
     from bkctl.runtime.tasks import cancel
 
-    unclosed: list[LedgerId] = []
+    unclosed: _Ensembles = {}
     errors: list[BkctlError] = []
 
     def on_ledger(ledger_id: LedgerId, found: LedgerMetadata | BkctlError) -> None:
@@ -137,7 +145,7 @@ def _impact(
             errors.append(found)
             return
         if not found.closed:
-            unclosed.append(ledger_id)
+            unclosed[ledger_id] = found.last_segment.ensemble
         if error := _password_error(ledger_id, found, password):
             errors.append(error)
 
@@ -185,7 +193,7 @@ async def _explain_shortage(
 
 async def _recover_all(
     ledger_ids: Sequence[LedgerId],
-    confirmed: set[LedgerId],
+    confirmed: _Ensembles,
     password: bytes | None,
     client: "BookKeeper",
     progress: ProgressCallback,
@@ -194,6 +202,7 @@ async def _recover_all(
 ) -> dict[LedgerId, Row | BkctlError]:
     """Return the outcome of each ledger. Only the unclosed ones that the user has `confirmed` are changed."""
     from bkctl.operations.ledgers.each import for_each_ledger
+    from bkctl.runtime.tasks import together
 
     recover = client.fence_ledger if fence_only else client.recover_ledger
 
@@ -212,6 +221,10 @@ async def _recover_all(
                 )
         return _recovery_row(ledger_id, report)
 
+    # Otherwise each of the concurrent recoveries would look up the same bookies.
+    members = sorted({bookie_id for ensemble in confirmed.values() for bookie_id in ensemble})
+    with suppress(MetadataStoreError):  # the recoveries wait for the store, and report its errors
+        await together(client.metadata.addresses.prefetch(members), client.chooser.resolve_locations(members))
     return await for_each_ledger(ledger_ids, row_of, "ledgers", progress, at_once=_RECOVERIES_AT_ONCE)
 
 

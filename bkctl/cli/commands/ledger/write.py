@@ -240,8 +240,8 @@ async def _write(
         frame_bytes_max=source.frame_bytes,
     ) as client:
         if existing is None:
-            # The client keeps the bookies and racks that this reads, so the creation need not wait for them.
-            await with_bookies(client, wanted.check(client, None, stays_open=keep_open))
+            # The client keeps the racks and hosts that this reads, so the creation need not wait for them.
+            await with_bookies(client, client.chooser.placement(()))
             writer = await wanted.create(client, keep_open=keep_open, progress=show_notice)
         else:
             await require_bookies(client)
