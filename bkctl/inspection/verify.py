@@ -299,7 +299,7 @@ class _Verifier:
         if not metadata.closed:
             ensemble = metadata.last_segment.ensemble
             digester = checked_digester(scope.ledger_id, metadata, scope.password)
-            results = await query_bookies(self._client, scope.ledger_id, ensemble, digester, fences=False)
+            results = await query_bookies(self._client, scope.ledger_id, ensemble, digester)
             if all(status.lac is None for status in results.values()):
                 self._check.error = ReadError(
                     f"ledger {scope.ledger_id} is {metadata.state.name}, and no bookie of its last ensemble "

@@ -132,7 +132,7 @@ def test_entries_that_a_disk_lost_and_that_rotted(inspector: Inspector, running:
 def test_a_recovery_that_was_killed(inspector: Inspector, running: Cluster) -> None:
     inspector.write("42", "--keep-open")
     assert inspector.verdict("42", 0, "--watch", "300ms") == "WRITER_UNKNOWN"
-    for bookie in running:
+    for bookie in running[1], running[2]:
         bookie.signal(signal.SIGSTOP)  # so that the recovery stalls after changing the metadata
     command = [sys.executable, "-m", "bkctl", "ledger", "recover", "42", "--yes", "-u", inspector.uri]
     recoverer = subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)

@@ -87,12 +87,14 @@ def _ledger_of_a_lost_bookie(uri: str, custom_metadata: dict[str, bytes]) -> Non
     in_store(uri, create)
 
 
+@pytest.mark.usefixtures("reachable_bookies")
 def test_a_recovery_plan_stays_in_the_ledgers_isolation_group(bkctl: Bkctl, uri: str) -> None:
     _ledger_of_a_lost_bookie(uri, confined("gold"))
     plan = bkctl("bookie", "recover", "gold2", "--plan", "-u", uri, "-o", "json")
     assert ("gold3" in plan.out, "plain" in plan.out) == (True, False), plan
 
 
+@pytest.mark.usefixtures("reachable_bookies")
 def test_unreadable_isolation_groups_move_nothing(bkctl: Bkctl, uri: str) -> None:
     _ledger_of_a_lost_bookie(uri, {isolation.KEY: b"{"})
     plan = bkctl("bookie", "recover", "gold2", "--plan", "-u", uri, "-o", "json")
@@ -109,6 +111,7 @@ def test_unreadable_isolation_groups_move_nothing(bkctl: Bkctl, uri: str) -> Non
         "shell recover -f gold2",
     ],
 )
+@pytest.mark.usefixtures("reachable_bookies")
 def test_an_unknown_policy_stops_commands_that_move_replicas(
     bkctl: Bkctl, uri: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, line: str
 ) -> None:

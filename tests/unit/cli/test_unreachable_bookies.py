@@ -3,6 +3,8 @@
 import json
 import re
 import socket
+import subprocess
+import sys
 from collections.abc import Iterator
 
 import click
@@ -53,7 +55,9 @@ _EXIT_CODES = {"autorecovery auditor": 3, "shell whoisauditor": 3, "shell trigge
 # These report on one bookie within a deadline, so they probe no others.
 PROBES = _names("bookie probe; shell bookiesanity")
 NOT_RUN = {
-    "they run until they are stopped": _names("autorecovery start; bookie start; exporter; repl"),
+    "they run until they are stopped": _names(
+        "autorecovery start; bookie start; exporter; ledger tail; repl"
+    ),
     "they manage local processes": _names("cluster down; cluster bookie add,kill,logs,start,stop"),
     "they need Pulsar's metadata": _names(
         "metadata check-migration,repair-migration; pulsar missing,orphans,show,topics,why"
@@ -72,7 +76,7 @@ NOT_RUN = {
 }
 ARGUMENTS = {
     **VALID,
-    **dict.fromkeys(_names("ledger lac,owner,read,replicas,show,tail,verify; bench read"), "3"),
+    **dict.fromkeys(_names("ledger lac,owner,read,replicas,show,verify; bench read"), "3"),
     **dict.fromkeys(_names("log lag,read,show,subscribers,tail,verify") - VALID.keys(), "orders"),
     **dict.fromkeys(_names("bookie ok-to-stop,show; gc status"), "a"),
     "bookie config diff": "--bookie a",
@@ -176,7 +180,6 @@ def test_a_command_needs_only_metadata_or_ends_without_a_change(
         "ledger recover 1 3 --yes",
         "ledger recover 3 --dry-run",
         "ledger write --dry-run",
-        "log tail orders -n 0 --follow",
         "log write new --dry-run",
         "log write new",
         "log write orders --take-over --yes",
@@ -186,6 +189,19 @@ def test_other_forms_are_refused_too(cluster: SmallCluster, closed_port: int, li
     cluster.bring_back("filled")
     _cut_off(cluster, closed_port)
     _assert_refused(cluster, line)
+
+
+@pytest.mark.parametrize("line", ["ledger tail 3", "log tail orders -n 0 --follow"])
+def test_a_follower_explains_why_it_waits(cluster: SmallCluster, closed_port: int, line: str) -> None:
+    cluster.bring_back("filled")
+    _cut_off(cluster, closed_port)
+    command = [sys.executable, "-m", "bkctl", *line.split(), "-u", cluster.uri]
+    with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as follower:
+        try:
+            assert any(_FINDING in each and "waiting" in each for each in follower.stderr)
+            assert follower.poll() is None
+        finally:
+            follower.kill()
 
 
 def test_forms_that_need_no_bookie_still_work(cluster: SmallCluster, closed_port: int) -> None:

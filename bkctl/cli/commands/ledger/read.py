@@ -292,12 +292,13 @@ def suggest_ranges(ledger_id: LedgerId, flush: Callable[[], None]) -> Iterator[N
 async def _tail(
     uri: str, ledger_id: LedgerId, password: bytes | None, first: int | None, count: int, sink_of: SinkFactory
 ) -> None:
+    from bkctl.cli.unreachable import explain_wait
     from bkctl.client.bookkeeper import BookKeeper
-    from bkctl.client.reachability import with_bookies
     from bkctl.operations.ledgers.reading import open_reader
 
     async with await BookKeeper.connect(uri) as client:
-        reader = await with_bookies(client, open_reader(client, ledger_id, password, follows=True))
+        async with explain_wait(client, f"ledger {ledger_id}"):
+            reader = await open_reader(client, ledger_id, password, follows=True)
         sink = await sink_of(client, reader.metadata)
         if not reader.closed:
             warn_if_held_back()

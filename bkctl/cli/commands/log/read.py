@@ -238,7 +238,7 @@ def _sink(raw: bool, framing: Framing, hexadecimal: bool) -> _Sink:
 
 
 async def _read(request: _Request, sink: _Sink) -> None:
-    from bkctl.client.reachability import with_bookies
+    from bkctl.cli.unreachable import explain_wait
     from bkctl.runtime.tasks import supervised
     from bkctl.streams.reader_state import GivenUpGap
     from bkctl.streams.start import OLDEST, Last
@@ -247,7 +247,9 @@ async def _read(request: _Request, sink: _Sink) -> None:
         logs, is_new = await _open_namespace(request, stack)
         if is_new and isinstance(request.start, Last):  # all records were written after the command began
             request = replace(request, start=None)
-        opening = logs.reader(
+        if request.follows:
+            await stack.enter_async_context(explain_wait(logs.client, f"stream {request.stream}"))
+        reader = await logs.reader(
             request.stream,
             request.start or OLDEST,
             follows=request.follows,
@@ -255,7 +257,6 @@ async def _read(request: _Request, sink: _Sink) -> None:
             skip_gaps=True,
             on_gap=_report_gap,
         )
-        reader = await (with_bookies(logs.client, opening) if request.follows else opening)
         subscription = await _subscribe(logs, request, reader)
         check = partial(_check_when_idle, logs, request, reader)
         async with (
