@@ -28,6 +28,7 @@ RECOVER = "bookie recover lost --yes"
 
 # It plans, checks again under its reservation, and must find no ledger before and after the deletion.
 DECOMMISSION_SCANS = 4
+RECHECKED = 2  # the plan may be outdated after the prompt
 
 BUDGETS = (
     Budget(999, "cluster status", code=10),
@@ -144,7 +145,7 @@ BUDGETS = (
     Budget(
         999, "metadata restore {work}/backup.gz --yes", (STOP, BACKUP, "cluster nuke --confirm {instance_id}")
     ),
-    Budget(999, "metadata restore {work}/backup.gz --only ledger --yes", (BACKUP, DELETE)),
+    Budget(999, "metadata restore {work}/backup.gz --only ledger --yes", (BACKUP, DELETE), scans=RECHECKED),
     Budget(999, "metadata diff {work}/backup.gz", (BACKUP,)),
     Budget(999, "metadata verify"),
     Budget(999, "metadata ls /ledgers/cookies"),
@@ -181,6 +182,7 @@ BUDGETS = (
         999,
         "cookie rename lost renamed -c {work}/lost.conf --yes",
         ("bookie config set bookieId=renamed -c {work}/lost.conf --yes",),
+        scans=RECHECKED,
     ),
     Budget(999, "shell listbookies -a"),
     Budget(999, "shell bookieinfo"),
