@@ -280,6 +280,9 @@ class LedgerRecovery:
             except DigestMatchError as error:
                 read.failed(index, error)
             else:
+                # A bypassed bookie that is still the fastest was only delayed by the network.
+                if read.body is None and index in self._last_entries:
+                    self._tail.record_source(index, self._last_entries[index].entry_id)
                 read.found(index, response)
         else:
             read.failed(index, response)

@@ -34,12 +34,12 @@ class RecoveryTail:
         self._lengths_are_wrong = False
 
     def record_source(self, index: BookieIndex, last_entry_id: int) -> None:
-        """Record the last entry of a bookie that was fenced after the reads began."""
+        """Make a bookie the last choice for the entries up to its last one, unless it is a source already."""
         self._sources.setdefault(index, last_entry_id)
 
     def avoid(self, index: BookieIndex) -> None:
         """Stop relying on a bookie that has failed, is slow, or lacks an entry."""
-        self._sources[index] = self._lac
+        self._sources.pop(index, None)
 
     def first_replicas(self, entry_id: EntryId, write_set: Sequence[BookieIndex]) -> Sequence[BookieIndex]:
         """Return the fastest bookie that should have an entry of a large tail, or else the write set."""

@@ -155,7 +155,10 @@ class BookieChannel:
         """Return whether a speculative read would only add to the queue in which a late read waits."""
         if now_s - sent_s > timeout_s / 2 and not self.is_response_delayed(sent_s, timeout_s):
             return False
-        return self._link.is_saturated or self._link.downlink.is_bottleneck(self.bookie_id, sent_s, now_s)
+        link = self._link
+        return link.is_behind_adds(sent_s, now_s) or link.downlink.is_bottleneck(
+            self.bookie_id, sent_s, now_s
+        )
 
     @property
     def round_trip_s(self) -> float:

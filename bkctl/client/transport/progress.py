@@ -107,6 +107,14 @@ class SharedLink:
                     return True
         return False
 
+    def is_behind_adds(self, sent_s: float, now_s: float) -> bool:
+        """Return whether a request may have been queued behind earlier adds until a moment ago."""
+        return self.is_saturated or any(
+            (each.pieces and each.pieces[0].sent_s <= sent_s and not self.is_outpaced(each, now_s))
+            or (now_s - each.stored_s < QUEUE_S and each.stored_s - each.latency_s <= sent_s)
+            for each in self.connections
+        )
+
     def explains_handshake(self, started_s: float, now_s: float) -> bool:
         """Return whether the round trips of a new connection may still be waiting behind other adds."""
         latency_s = min((c.latency_s for c in self.connections if c.pieces and c.latency_s), default=0.0)

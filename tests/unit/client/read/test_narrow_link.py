@@ -38,6 +38,7 @@ def _cases():
     ):
         case = Case(transfer, *link, *rest)
         is_sampled = number % (7 if link == (5, 200) else 41) == 0
+        is_sampled |= case == ("recover", 5, 2, SMALL, 2, True, False)  # its reads queue behind its adds
         marks = pytest.mark.system if is_sampled else pytest.mark.long
         yield pytest.param(case, id="-".join(map(str, case)), marks=marks)
 
