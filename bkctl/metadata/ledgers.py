@@ -385,7 +385,10 @@ class LedgerManager:
             stat = await self._tree.exists(self._root)
             return 0 if stat is None else stat.child_count
         top = Listing(self._root, await self._tree.child_names(self._root), None)
-        return round(sum(await together(*(self._estimate(shape, top) for shape in self._manager.shapes))))
+        counts: Sequence[float] = await together(
+            *(self._estimate(each, top) for each in self._manager.shapes)
+        )
+        return round(sum(counts))
 
     async def _estimate(self, shape: Shape, top: Listing) -> float:
         listings, scale, last = [top], 1.0, len(shape.digits) - 1

@@ -2,7 +2,7 @@
 
 import asyncio
 from collections import deque
-from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Coroutine, Iterable
+from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Coroutine, Iterable, Sequence
 from contextlib import asynccontextmanager, suppress
 from typing import Any, Generic, Self, TypeVar, overload
 
@@ -154,7 +154,7 @@ class ConcurrentMap(Generic[T, R]):
         self._changed.set()
 
 
-async def _cancel_once(tasks: "list[asyncio.Future[Any]]") -> None:
+async def _cancel_once(tasks: "Sequence[asyncio.Future[Any]]") -> None:
     """Cancel the tasks as `cancel` does, but do not let another cancellation interrupt their cleanup."""
     for task in tasks:
         task.cancel()

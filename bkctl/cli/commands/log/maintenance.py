@@ -248,7 +248,7 @@ async def _warn_if_beyond_end(
     from bkctl.streams.lookup_timeout import lookup_timeout
     from bkctl.streams.stream_end import StreamEnd
 
-    end, beyond = StreamEnd(logs.store, logs.client, stream, logs.password), []
+    end, beyond = StreamEnd(logs.store, logs.client, stream, logs.password), list["Subscriber"]()
 
     async def check(subscriber: "Subscriber") -> None:
         try:
