@@ -41,18 +41,19 @@ class _StatusLine:
         self._terminal, self._write = sys.stderr, sys.stderr.write
         self._interceptions = ExitStack()
         self._timer: asyncio.TimerHandle | None = None
-        self._nodes, self._text = 0, ""
+        self._listed, self._read, self._text = 0, 0, ""
         self._started_s = self._counted_s = self._output_s = self._loop.time()
         self._is_drawn = self._is_ended = self._is_mid_line = False
 
-    def count(self, nodes: int, text: str) -> None:
+    def count(self, listed: int, read: int, text: str) -> None:
         if self._is_ended or asyncio.get_running_loop() is not self._loop:
             return
         now_s = self._loop.time()
         if self._timer is None and now_s > self._counted_s + _QUIET_S:
-            self._nodes, self._text, self._started_s = 0, "", now_s
-        self._nodes, self._text, self._counted_s = self._nodes + nodes, text or self._text, now_s
-        if self._timer is None and self._nodes >= _NODES_MIN and not self._has_bar():
+            self._listed, self._read, self._text, self._started_s = 0, 0, "", now_s
+        self._listed, self._read = self._listed + listed, self._read + read
+        self._text, self._counted_s = text or self._text, now_s
+        if self._timer is None and self._listed + self._read >= _NODES_MIN and not self._has_bar():
             # Writers keep references to the streams, so replacing those in `sys` would miss their output.
             self._intercept(sys.stderr)
             self._intercept(sys.stdout)
@@ -86,7 +87,8 @@ class _StatusLine:
             self._stop()
             return
         if now_s >= self._output_s + _QUIET_S and not self._is_mid_line:
-            text = f"scanning: {self._text or f'{self._nodes:,} nodes'}, {now_s - self._started_s:.0f} s"
+            counts = self._text or f"{self._listed:,} nodes listed, {self._read:,} read"
+            text = f"scanning: {counts}, {now_s - self._started_s:.0f} s"
             with suppress(OSError):  # a line that wraps could not be erased
                 text = text[: (os.get_terminal_size(self._terminal.fileno()).columns or 80) - 1]
             self._show(text)

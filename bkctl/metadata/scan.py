@@ -33,13 +33,15 @@ _NODE_OVERHEAD_BYTES = 128  # its path and its `Stat`
 _NAME_BYTES = 16  # for each child in a listing
 _REQUEST_BYTES_MIN = 2 << 10  # limits the number of small requests
 
-progress_listener: ContextVar[Callable[[int, str], None] | None] = ContextVar("scan progress", default=None)
+progress_listener: ContextVar[Callable[[int, int, str], None] | None] = ContextVar(
+    "scan progress", default=None
+)
 
 
-def report_progress(nodes: int, text: str = "") -> None:
+def report_progress(*, listed: int = 0, read: int = 0, text: str = "") -> None:
     """Notify the `progress_listener` of further nodes. A caller that knows more can describe its progress."""
     if (listener := progress_listener.get()) is not None:
-        listener(nodes, text)
+        listener(listed, read, text)
 
 
 class Pace:
@@ -160,7 +162,7 @@ async def scan_keys(
     async def read(batch: Sequence[T]) -> tuple[list[tuple[T, Node | None]], int]:
         nonlocal node_bytes
         nodes = await tree.get_many(paths_of(batch))
-        report_progress(len(nodes))
+        report_progress(read=len(nodes))
         size_bytes = size_of(nodes)
         node_bytes = max(size_bytes // len(nodes), node_bytes // 2)
         return list(zip(batch, nodes, strict=True)), size_bytes
@@ -196,7 +198,7 @@ async def scan_children(
             names, stat = await tree.children(path)
         except NoNodeError:
             return Listing(path, [], None), 0
-        report_progress(max(len(names), 1))
+        report_progress(listed=len(names))
         recent_count = max(len(names), recent_count // 2)
         return Listing(path, names, stat), len(names) * _NAME_BYTES
 

@@ -452,7 +452,7 @@ class LedgerScanner:
                     unlisted.discard(ledger_id)
                 self.on_progress(scan.seen)
                 report_progress(
-                    0, f"{scan.seen:,}{f' of about {scan.total:,}' if scan.total else ''} ledgers"
+                    text=f"{scan.seen:,}{f' of about {scan.total:,}' if scan.total else ''} ledgers"
                 )
                 if longest_ms is not None:
                     last_id = batch[-1][0]
@@ -518,8 +518,10 @@ class LedgerScanner:
         if complete or self._finished is None:
             self.counts = self.counts.succeeded(scan.counts(complete=complete), now_ms)
             self.open_rows = tuple(row for row in scan.pages.unclosed_rows() if row.state == "OPEN")
-        if complete or shown is None or (shown.searched is not None and shown.searched <= scan.seen):
-            self.page = self.page.succeeded(scan.pages.page(complete=complete), now_ms)
+        if complete or shown is None or shown.searched is not None:
+            page = scan.pages.page(complete=complete)
+            if complete or shown is None or (page.matched, scan.seen) >= (shown.matched, shown.searched or 0):
+                self.page = self.page.succeeded(page, now_ms)
 
 
 def _is_between(first: int, ledger_id: int, last: int) -> bool:

@@ -31,7 +31,7 @@ class Pipe(io.StringIO):
 
 async def scan(seconds):
     for _ in range(10 * seconds):
-        report_progress(1000)
+        report_progress(read=1000)
         await asyncio.sleep(0.1)
 
 
