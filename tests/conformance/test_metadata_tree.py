@@ -1019,6 +1019,7 @@ async def test_a_watched_tree_follows_changes_across_a_lost_session(driver: Driv
         await shows(["b"], b"1", 0)
         await other.set("/a/b", b"2", 0)
         await shows(["b"], b"2", 1)
+        await tree.create("/own", ephemeral=True)  # some stores keep no session for a reader
         await driver.lose_session(tree)
         await eventually_async(lambda: tree.session_state is SessionState.LOST)
         with pytest.raises(MetadataLostError):

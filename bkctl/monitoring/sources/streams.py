@@ -1,6 +1,5 @@
 """Reads the DistributedLog streams of a cluster for the live view: writers, rates and subscriber lag."""
 
-import math
 import os
 import time
 
@@ -67,12 +66,11 @@ class StreamRows:
         )
         positions = Positions(self._store, self._client, name, b"")
         last = await positions.last() if segments else None
-        lags: list[tuple[float, str]] = []
-        for subscriber in subscribers:
-            behind: int | None = 0
-            if last is not None and subscriber.position < last.dlsn:
-                behind = await positions.count_after(subscriber.position, last)
-            lags.append((math.inf if behind is None else behind, subscriber.subscriber_id))
+        slowest, lag = None, None
+        if subscribers:
+            position = min(each.position for each in subscribers)
+            slowest = max(each.subscriber_id for each in subscribers if each.position == position)
+            lag = 0 if last is None or position >= last.dlsn else await positions.count_after(position, last)
         state = "idle" if segments else "empty"
         if max_txid == TXID_MAX:
             state = "ended"
@@ -82,8 +80,6 @@ class StreamRows:
             records = None if last.sequence_id is None else last.sequence_id + 1
         else:  # an open segment may have records that are not confirmed
             records = 0 if all(segment.completed for segment in segments) else None
-        most, slowest = max(lags, default=(math.inf, None))
-        lag = None if most == math.inf else int(most)
         rate = self._rate(name, records)
         return StreamRow(name, state, writer, len(segments), records, rate, lag, slowest)
 
