@@ -20,7 +20,7 @@ WINDOW_MAX = 10_000  # limit on a query's offset plus its row count
 
 _SLACK = 1_000  # surplus rows that may accumulate before the list is trimmed again
 _STATE_RANKS = {"OPEN": 0, "IN_RECOVERY": 1, "CLOSED": 2}
-_KEPT_MIN = 2_000  # rows, from which other pages and filters are served without a scan
+_KEPT_ROWS, _KEPT_MATCHES = 2_000, 1_000  # from these, other pages and filters are served without a scan
 _ID_TERM = re.compile(r"(ledger(?:[ _-]id)?==?)?([0-9]{1,19})", re.IGNORECASE)
 _RATE: Field[LedgerRow] = Field(("rate", "+/s"), lambda _row: None, ValueType.NUMBER)
 
@@ -70,10 +70,10 @@ def page_with(page: LedgerPage, row: LedgerRow | None) -> LedgerPage:
 class _Matches:
     """The first rows that match a query, in its order."""
 
-    def __init__(self, query: LedgerQuery) -> None:
+    def __init__(self, query: LedgerQuery, keep: int) -> None:
         self._query = query
         self._test = ledger_test(query, timestamps.now_ms())
-        self._keep = max(_end_of(query), _KEPT_MIN)
+        self._keep = max(_end_of(query), keep)
         self._rows: list[LedgerRow] = []
         self.matched = 0
         self.missed = 0  # the ledgers that were scanned before this query, and whose rows were not kept
@@ -108,7 +108,7 @@ class LedgerPages:
     """Keeps a bounded number of the rows of one scan, for a query that may change during or after it."""
 
     def __init__(self, query: LedgerQuery) -> None:
-        self._all = self._selected = _Matches(LedgerQuery())
+        self._all = self._selected = _Matches(LedgerQuery(), _KEPT_ROWS)
         self.select(query)
 
     @property
@@ -130,7 +130,7 @@ class LedgerPages:
         if self._all.covers(query):
             self._selected = self._all
         elif not self._selected.covers(query):
-            matches, sources = _Matches(query), (self._all, self._selected)
+            matches, sources = _Matches(query, _KEPT_MATCHES), (self._all, self._selected)
             kept = {row.ledger_id: row for source in sources for row in source.rows()}
             for row in kept.values():
                 matches.add(row)
