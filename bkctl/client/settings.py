@@ -62,15 +62,21 @@ class ClientSettings(AccessSettings):
     connect_timeout_ms: int = 10_000
     """The timeout for connecting to a bookie (clientConnectTimeoutMillis)."""
     add_timeout_ms: int = 5_000
-    """A bookie that does not respond to an add within this time is replaced (addEntryTimeoutSec)."""
+    """A bookie that does not respond to an add within this time is replaced (addEntryTimeoutSec).
+
+    The time in which the add waits in the client, or for a narrow link, does not count.
+    """
     read_timeout_ms: int = 5_000
-    """The timeout for one bookie's response to a read (readEntryTimeoutSec)."""
+    """The timeout for one bookie's response to a read (readEntryTimeoutSec).
+
+    It is extended while this response or earlier ones are still arriving.
+    """
     speculative_read_timeout_ms: int = 2_000
     """The delay before a slow read is also sent to another replica (speculativeReadTimeout)."""
     parallel_reads: bool = False
     """Read from all replicas at once and use the fastest response. This multiplies the bookies' load."""
     close_linger_ms: int = 1_000
-    """How long closing a ledger waits for the replicas beyond the ack quorum."""
+    """How long closing a ledger waits for the replicas beyond the ack quorum, unless the link delays them."""
     copies_linger_ms: int = 3_000
     """How long closing the client may spend sending missing replicas to bookies."""
     explicit_lac_interval_ms: int = 0

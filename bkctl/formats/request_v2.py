@@ -356,6 +356,7 @@ def frames_in(block: bytes) -> Iterator[tuple[int, int]]:
         start = end
 
 
+@loop
 def cut_adds(block: bytes | bytearray, start: int, bytes_max: int) -> tuple[int, int, int, int]:
     """Find the add frames from `start` on that fit into `bytes_max`, but at least one.
 

@@ -314,6 +314,7 @@ PyObject *settle_reads(PyObject *module, PyObject *arguments);
 PyObject *settle_records(PyObject *module, PyObject *arguments);
 PyObject *split_entries(PyObject *module, PyObject *arguments);
 PyObject *split_records(PyObject *module, PyObject *arguments);
+PyObject *cut_adds(PyObject *module, PyObject *arguments);
 PyObject *split_stripes(PyObject *module, PyObject *arguments);
 PyObject *stored_runs(PyObject *module, PyObject *arguments);
 PyObject *summarize_group(PyObject *module, PyObject *arguments);

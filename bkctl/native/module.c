@@ -42,6 +42,7 @@ static PyMethodDef methods[] = {
     {"settle_records", settle_records, METH_VARARGS, NULL},
     {"split_entries", split_entries, METH_VARARGS, NULL},
     {"split_records", split_records, METH_VARARGS, NULL},
+    {"cut_adds", cut_adds, METH_VARARGS, NULL},
     {"split_stripes", split_stripes, METH_VARARGS, NULL},
     {"stored_runs", stored_runs, METH_VARARGS, NULL},
     {"summarize_group", summarize_group, METH_VARARGS, NULL},

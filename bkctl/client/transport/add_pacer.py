@@ -6,18 +6,22 @@ bookie holds up no other.
 
 A connection delivers in order. The response to the last add of a piece therefore shows that all earlier
 pieces have left the link too, even if the bookie never responds to them.
+
+Tracking would add a third to the cost of a single small add. Right after a prompt response, a few such adds
+therefore bypass the window.
 """
 
 import asyncio
 from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Sequence
 from math import inf
 
-from bkctl.client.transport.progress import QUEUE_S, Piece, Progress, SharedLink
+from bkctl.client.transport.progress import QUEUE_S, SIMULTANEOUS_S, Piece, Progress, SharedLink
 from bkctl.formats.request_v2 import cut_adds
 
 _PIECES_PER_SHARE = 8
 _PIECE_BYTES_MIN = 8 * 1024
+_UNTRACKED_BYTES = 32 * 1024
 _STALL_S = 0.5
 _HISTORY_STEP_S, _HISTORY_STEPS = 0.1, 256
 
@@ -37,6 +41,7 @@ class AddPacer:
         self._held: deque[tuple[Frames, Ids | None, float]] = deque()  # with the time of their submission
         self._offset = 0  # of the first unsent frame in `_held[0]`
         self._in_flight_bytes = 0
+        self._untracked_bytes, self._untracked_until_s = 0, -inf  # what may still bypass the window
         self._awaited: dict[int, dict[int, Piece]] = {}  # by ledger id and entry id, oldest first
         # When held adds were submitted, and when the last of them was sent.
         self._history: deque[tuple[float, float]] = deque(maxlen=_HISTORY_STEPS)
@@ -45,6 +50,10 @@ class AddPacer:
     def submit(self, frames: Frames, last: Ids | None = None) -> None:
         """Queue v2 add frames, or other frames that end with the ledger id and entry id `last`."""
         now_s = self._loop.time()
+        self._untracked_bytes -= len(frames)
+        if self._untracked_bytes > 0 and now_s < self._untracked_until_s and not self._held:
+            self._send(frames)
+            return
         self._held.append((frames, last, now_s))
         self.held_bytes += len(frames)
         self._release(now_s)
@@ -108,13 +117,16 @@ class AddPacer:
         )
         self._release(now_s, 2 * self._in_flight_bytes if is_blocking else 0)
 
-    def responded(self, runs: Iterable[tuple[int, int, int]]) -> None:
-        """Record the responses to runs of adds, each given as ledger id, first entry and last entry."""
-        if not self._pieces:
-            return
+    def responded(self, runs: Sequence[tuple[int, int, int]]) -> None:
+        """Record the responses to runs of adds, each given as ledger id, first entry and last entry.
+
+        Call this only while pieces are in flight.
+        """
         progress, by_ledger = self._progress, self._awaited
         progress.moved_s = now_s = self._loop.time()
         progress.reached_s = self._pieces[0].sent_s
+        if len(runs) > 1 and len(by_ledger) == 1 and (low := min(runs))[0] == (high := max(runs))[0]:
+            runs = [(low[0], low[1], high[2])]  # a striped ledger has a run for every few entries
         for ledger_id, first, last in runs:
             if ledger_id in by_ledger:
                 awaited = by_ledger[ledger_id]
@@ -147,6 +159,7 @@ class AddPacer:
         if not pieces:
             self._link.senders -= 1
         progress.reached_s, progress.stored_s, progress.latency_s = last.sent_s, now_s, latency_s
+        self._untracked_bytes, self._untracked_until_s = _UNTRACKED_BYTES, last.sent_s + SIMULTANEOUS_S
         s_per_byte = latency_s / (last.load_bytes or 1)
         if is_late or s_per_byte < progress.s_per_byte:
             progress.s_per_byte = s_per_byte

@@ -292,7 +292,8 @@ class BookieConnection(asyncio.Protocol, Generic[M]):
             elif isinstance(event, PartialResponse):
                 waiting = self._waiting.get(event.request_id)
             else:
-                self._pacer.responded(_runs_of(event))
+                if self._progress.pieces:
+                    self._pacer.responded(_runs_of(event))
                 self._on_add(event)
                 continue
             if waiting is not None:

@@ -20,10 +20,10 @@ from bkctl.runtime.rate_window import RateWindow, Ticket
 
 PROGRESS_BYTES = 16 * 1024  # receiving less within a timeout is not progress
 QUEUE_S = 0.25  # how long adds may queue on the link, where they delay the pings of the metadata session
+SIMULTANEOUS_S = 0.05  # adds that are sent within this time meet the same conditions
 
 _BYTES_PER_S_MIN = 250_000  # the assumed rate of a link that has not shown its own
 _AS_OLD = 0.1  # in timeouts; a link does not keep the exact order of different connections
-_SAME_BATCH_S = 0.05  # the replicas of an add are not sent at exactly the same time
 _HANDSHAKE_ROUND_TRIPS = 8  # with a proxy, TLS and authentication
 _WINDOW_BYTES, _WINDOW_BYTES_MIN, _WINDOW_BYTES_MAX = 256 * 1024, 64 * 1024, 1 << 30
 
@@ -117,19 +117,20 @@ class SharedLink:
 
     def explains_handshake(self, started_s: float, now_s: float) -> bool:
         """Return whether the round trips of a new connection may still be waiting behind other adds."""
-        latency_s = min((c.latency_s for c in self.connections if c.pieces and c.latency_s), default=0.0)
+        _, latency_s = max(((c.stored_s, c.latency_s) for c in self.connections), default=(0.0, 0.0))
         return self.is_saturated and now_s < started_s + _HANDSHAKE_ROUND_TRIPS * latency_s
 
     def is_outpaced(self, connection: Progress, now_s: float) -> bool:
         """Return whether half of its peers would have stored all late adds in a fraction of its time."""
         waited_s = connection.waited_s(now_s)
         prompt_s = waited_s / SLOW_FACTOR
-        late_bytes = sum(c.pieces[0].load_bytes for c in self.connections if c.waited_s(now_s) > prompt_s)
+        late = {c for c in self.connections if c.waited_s(now_s) > prompt_s}
+        late_bytes = sum(c.pieces[0].load_bytes for c in late)
         # Adds that were sent earlier may have passed before the rate dropped, so they prove nothing.
-        sent_s = now_s - waited_s
-        peers = [c for c in self.connections if c is not connection and c.stored_s >= sent_s]
+        sent_s = now_s - waited_s - SIMULTANEOUS_S
+        peers = [c for c in self.connections if c is not connection and (c.stored_s >= sent_s or c in late)]
         faster = sum(
-            peer.reached_s >= sent_s - _SAME_BATCH_S
+            peer.reached_s >= sent_s
             and max(peer.waited_s(now_s), peer.latency_s, late_bytes * peer.s_per_byte) < prompt_s
             for peer in peers
         )
