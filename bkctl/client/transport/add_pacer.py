@@ -7,8 +7,8 @@ bookie holds up no other.
 A connection delivers in order. The response to the last add of a piece therefore shows that all earlier
 pieces have left the link too, even if the bookie never responds to them.
 
-Tracking would add a third to the cost of a single small add. Right after a prompt response, a few such adds
-therefore bypass the window.
+Tracking every add would cost a fast writer up to a third more CPU. Right after a prompt response, a limited
+amount therefore bypasses the window, and its timeout starts at once.
 """
 
 import asyncio
@@ -22,6 +22,7 @@ from bkctl.formats.request_v2 import cut_adds
 _PIECES_PER_SHARE = 8
 _PIECE_BYTES_MIN = 8 * 1024
 _UNTRACKED_BYTES = 32 * 1024
+_NEARBY_S, _NEARBY_UNTRACKED_PART = 0.01, 16  # below this latency, that part of the window is added
 _STALL_S = 0.5
 _HISTORY_STEP_S, _HISTORY_STEPS = 0.1, 256
 
@@ -160,6 +161,8 @@ class AddPacer:
             self._link.senders -= 1
         progress.reached_s, progress.stored_s, progress.latency_s = last.sent_s, now_s, latency_s
         self._untracked_bytes, self._untracked_until_s = _UNTRACKED_BYTES, last.sent_s + SIMULTANEOUS_S
+        if self._window.least_latency_s < _NEARBY_S:
+            self._untracked_bytes += self._window.size // _NEARBY_UNTRACKED_PART
         s_per_byte = latency_s / (last.load_bytes or 1)
         if is_late or s_per_byte < progress.s_per_byte:
             progress.s_per_byte = s_per_byte

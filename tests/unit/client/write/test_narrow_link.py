@@ -196,15 +196,15 @@ async def test_a_sudden_drop_of_the_rate_fails_no_bookie(workload, is_fair):
 
 @pytest.mark.system
 @with_any_queue
-@pytest.mark.parametrize("ack_quorum", [2, 3])
+@pytest.mark.parametrize(("ack_quorum", "rtt_ms"), [(2, 20), (3, 1)])
 @pytest.mark.parametrize(
     ("mbit_per_s", "intake_mbit_per_s", "entry_bytes"),
     [(5, 0, 20_000), (5, 0.05, 20_000), (1000, 0, 20_000), (1000, 0, 5 * MB), (1000, 4, 20_000)],
 )
 async def test_a_silent_or_slow_bookie_is_replaced_after_one_timeout(
-    mbit_per_s, intake_mbit_per_s, entry_bytes, ack_quorum, is_fair
+    mbit_per_s, intake_mbit_per_s, entry_bytes, ack_quorum, rtt_ms, is_fair
 ):
-    cluster = DistantCluster(4, mbit_per_s, 20, is_fair=is_fair)
+    cluster = DistantCluster(4, mbit_per_s, rtt_ms, is_fair=is_fair)
     async with cluster.client(slow_bookie_ms=0) as client:
         writer = await client.create_ledger(**sizes(ack_quorum=ack_quorum))
         await writer.add(b"")
