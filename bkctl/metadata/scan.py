@@ -25,7 +25,7 @@ R = TypeVar("R")
 WINDOW_BYTES_MAX = 2 << 20
 _WINDOW_BYTES_FIRST = 472 << 10  # less than a second at 5 Mbit/s
 _WINDOW_BYTES_MIN = 40 << 10  # slightly less than a batch of ledgers
-_CONSUMED_BYTES_PER_S = 64 << 20  # no caller is faster, so a nearby store needs only the smallest window
+_CONSUMED_BYTES_PER_S = 32 << 20  # few callers are faster, so a nearby store needs only the smallest window
 _TOLERANCE, _QUEUE_S = 1.3, 0.001  # a response is late after so many round-trip times and seconds
 
 _BATCH_NODES, _BATCH_BYTES = 128, 128 << 10
@@ -82,7 +82,7 @@ class Pace:
     def window_bytes(self) -> int:
         """The bytes that may be in transit, plus those of the response that is being received."""
         useful = self._round_trip_s * _CONSUMED_BYTES_PER_S
-        return int(min(self._window.size, useful)) + _WINDOW_BYTES_MIN
+        return int(min(self._window.size + _WINDOW_BYTES_MIN, max(useful, _WINDOW_BYTES_MIN)))
 
     def record_response(self, elapsed_s: float) -> None:
         """Record the response time of any request."""

@@ -90,7 +90,7 @@ async def test_a_long_scan_reads_thousands_of_nodes_in_each_round_trip(jitter_s:
 
 
 async def test_a_nearby_store_gets_one_batch_at_a_time() -> None:
-    tree = await distant(0.0002, 50e6)
+    tree = await distant(0.001, 50e6)
     await read_nodes(tree, [LEDGER] * 10_000)
     assert tree.peak_bytes == BATCH_BYTES
 
