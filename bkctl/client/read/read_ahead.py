@@ -11,13 +11,14 @@ from contextlib import aclosing
 from functools import partial
 from typing import Any, Generic, TypeVar
 
-from bkctl.client.read.window import ReadWindow
+from bkctl.client.read.window import DISTANT_S, ReadWindow
 from bkctl.quorum.spans import OVERHEAD_BYTES, Extent, ReadLimits, SpanPlanner
 from bkctl.runtime.batches import batched
 from bkctl.runtime.tasks import cancel
 from bkctl.types import LedgerMetadata
 
 GROWTH_MAX = 8  # of the number of batches, for distant bookies
+_SAMPLED_BATCHES = 8  # while the window limits nothing, one of this many is measured, which saves CPU
 _PLANNED_IDS_MAX = 16_384  # taken from an iterator at once
 
 T = TypeVar("T")
@@ -56,6 +57,8 @@ class ReadAhead(Generic[T]):
             OVERHEAD_BYTES + metadata.length // max(1, metadata.last_entry_id + 1) * metadata.closed
         )
         self._window = ReadWindow()
+        self._ample_bytes = limits.span_bytes * replicas
+        self._started = 0
         self._probe: tuple[int, asyncio.Task[T]] | None = None  # with the index of its entry
 
     async def batches(
@@ -100,7 +103,10 @@ class ReadAhead(Generic[T]):
     def _start(self, batch: Sequence[int]) -> tuple[asyncio.Task[T], int]:
         """Start reading a batch, and return its task and its expected size."""
         size_bytes, read = len(batch) * self._entry_bytes, asyncio.create_task(self._fetch(batch))
-        self._window.track(read, size_bytes * self._replicas, partial(self._transferred_bytes, len(batch)))
+        window, self._started = self._window, self._started + 1
+        is_ample = window.least_latency_s < DISTANT_S and window.size > self._ample_bytes
+        if not is_ample or self._started % _SAMPLED_BATCHES == 0:
+            window.track(read, size_bytes * self._replicas, partial(self._transferred_bytes, len(batch)))
         return read, size_bytes
 
     def _transferred_bytes(self, count: int, result: T) -> int:
