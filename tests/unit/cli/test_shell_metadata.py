@@ -10,7 +10,8 @@ from bkctl.types import MetadataState
 from tests.unit.cli.conftest import Bkctl
 from tests.unit.cli.metadata_fixtures import create_ledgers, registered_bookies
 
-pytestmark = pytest.mark.system  # the new spellings of these commands are in `make test`
+# The new spellings of these commands are in `make test`. No bookie runs at the registered addresses.
+pytestmark = [pytest.mark.system, pytest.mark.usefixtures("reachable_bookies")]
 
 
 @pytest.fixture(autouse=True)

@@ -10,7 +10,8 @@ from tests.unit.cli.conftest import Bkctl
 from tests.unit.cli.json_output import items
 from tests.unit.cli.metadata_fixtures import in_store
 
-pytestmark = pytest.mark.system  # the new spellings of these commands are in `make test`
+# The new spellings of these commands are in `make test`. No bookie runs at the registered addresses.
+pytestmark = [pytest.mark.system, pytest.mark.usefixtures("reachable_bookies")]
 
 B1, B2, B3, B4 = (BookieId(f"b{n}:3181") for n in range(1, 5))
 
