@@ -153,7 +153,7 @@ def direct_hosts() -> Iterator[set[str]]:
 
 @pytest.fixture
 def proxy() -> Iterator[SocksServer]:
-    """A running proxy. The test fails if anything bypasses it."""
+    """Yield a running proxy, and fail the test if anything bypasses it."""
     with SocksServer() as server, direct_hosts() as direct:
         yield server
     assert direct == set()
