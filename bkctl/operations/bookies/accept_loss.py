@@ -6,7 +6,7 @@ and records it, unless it has become larger than the plan that the operator conf
 
 import socket
 from collections.abc import Callable, Collection
-from contextlib import suppress
+from contextlib import AbstractAsyncContextManager, nullcontext, suppress
 from dataclasses import dataclass
 
 from bkctl.autorecovery.auditor.bookie_check import ledger_bookies
@@ -236,15 +236,23 @@ class LossAcceptance:
         return f"{found[self._ledger_id % len(found)].path} on {bookie_id}"
 
 
+def loss_components(
+    client: BookKeeper, shared: ReplicationComponents | None = None
+) -> AbstractAsyncContextManager[ReplicationComponents]:
+    """Return the components that several ledgers share, or else new ones with their own connections."""
+    return replication_components(client, ReplicationThrottle(0)) if shared is None else nullcontext(shared)
+
+
 async def plan_loss_acceptance(
     client: BookKeeper,
     ledger_id: LedgerId,
     lost_bookies: frozenset[BookieId],
     progress: ProgressCallback | None,
     access: AccessSettings | None = None,
+    shared: ReplicationComponents | None = None,
 ) -> LossPlan:
     """Read the whole ledger and find its loss. Raises as `LossAcceptance.plan`."""
-    async with replication_components(client, ReplicationThrottle(0)) as parts:
+    async with loss_components(client, shared) as parts:
         with report_step(progress, f"reading ledger {ledger_id}", None) as update:
             total = 0
 
@@ -290,12 +298,17 @@ async def _report_parts(
         )
 
 
-async def accept_loss(client: BookKeeper, plan: LossPlan, progress: ProgressCallback | None) -> LedgerLoss:
+async def accept_loss(
+    client: BookKeeper,
+    plan: LossPlan,
+    progress: ProgressCallback | None,
+    shared: ReplicationComponents | None = None,
+) -> LedgerLoss:
     """Record the planned loss, and then try to re-replicate the other entries."""
     if not plan.loss:
         return plan.loss
     ledger_id, holder = plan.ledger_id, socket.gethostname()
-    async with replication_components(client, ReplicationThrottle(0)) as parts:
+    async with loss_components(client, shared) as parts:
         await client.metadata.underreplication.prepare()
         acceptance = LossAcceptance(parts, ledger_id, holder=holder, lost_bookies=plan.lost_bookies)
         loss = await acceptance.apply(plan.loss)

@@ -8,7 +8,13 @@ from bkctl.client.reachability import require_bookies
 from bkctl.config.security import admin_access
 from bkctl.errors import BadInputError, BkctlError
 from bkctl.formats.loss_record import has_loss_record
-from bkctl.operations.bookies.accept_loss import LedgerLoss, LossPlan, accept_loss, plan_loss_acceptance
+from bkctl.operations.bookies.accept_loss import (
+    LedgerLoss,
+    LossPlan,
+    accept_loss,
+    loss_components,
+    plan_loss_acceptance,
+)
 from bkctl.operations.bookies.move_window import readers_at_once
 from bkctl.operations.ledgers.each import for_each_ledger
 from bkctl.operations.progress import ProgressCallback
@@ -40,10 +46,13 @@ async def plan_losses(
         if has_loss_record(metadata):
             recorded.add(ledger_id)
         related = lost_bookies.intersection(bookies) if len(ledger_ids) > 1 else lost_bookies
-        return await plan_loss_acceptance(client, ledger_id, related, events, admin_access(client.settings))
+        return await plan_loss_acceptance(
+            client, ledger_id, related, events, admin_access(client.settings), parts
+        )
 
     at_once = await readers_at_once(client.metadata, ledger_ids, _LEDGERS_AT_ONCE)
-    plans = await for_each_ledger(ledger_ids, plan, "reading ledgers", progress, at_once=at_once)
+    async with loss_components(client) as parts:
+        plans = await for_each_ledger(ledger_ids, plan, "reading ledgers", progress, at_once=at_once)
     has_new_loss = any(isinstance(each, LossPlan) and each.loss for each in plans.values())
     is_repeated = recorded and not has_new_loss  # the earlier run may have replaced the lost bookies
     if len(ledger_ids) > 1 and named and not is_repeated and (unrelated := lost_bookies - named):
@@ -57,7 +66,8 @@ async def accept_losses(
     """Return the recorded loss or the error of each ledger."""
 
     async def accept(ledger_id: LedgerId, events: ProgressCallback) -> LedgerLoss:
-        return await accept_loss(client, plans[ledger_id], events)
+        return await accept_loss(client, plans[ledger_id], events, parts)
 
-    # Each of these opens its own connections, so their number stays small.
-    return await for_each_ledger(plans, accept, "recording losses", progress, at_once=_LEDGERS_AT_ONCE)
+    at_once = await readers_at_once(client.metadata, plans, _LEDGERS_AT_ONCE)
+    async with loss_components(client) as parts:
+        return await for_each_ledger(plans, accept, "recording losses", progress, at_once=at_once)

@@ -30,7 +30,7 @@ from bkctl.errors import (
 )
 from bkctl.formats.cookie import Cookie
 from bkctl.inspection.restorable import check_successor
-from bkctl.inspection.survey_batch import survey_batch
+from bkctl.inspection.survey_batch import LEDGERS_AT_ONCE, survey_batch
 from bkctl.metadata.store import MetadataStore
 from bkctl.offline.cookies import read_version
 from bkctl.offline.directories import BookieDirectories
@@ -334,7 +334,8 @@ async def replace_bookie(
 
     with report_step(progress, "ledgers", len(plan.ledgers)) as update:
         async with survey_batch(client):
-            reasons = await map_concurrently(change, plan.ledgers, ledgers_at_once(client.metadata, 1))
+            at_once = min(LEDGERS_AT_ONCE, ledgers_at_once(client.metadata, 1))
+            reasons = await map_concurrently(change, plan.ledgers, at_once)
     unchanged = {ledger_id: reason for ledger_id, reason in zip(plan.ledgers, reasons, strict=True) if reason}
     return ReplacementResult([each for each in plan.ledgers if each not in unchanged], unchanged)
 

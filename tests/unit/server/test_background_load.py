@@ -22,10 +22,10 @@ from bkctl.metadata.drivers.memory import MemoryStore, MemoryTree
 from bkctl.metadata.event_observer import EventObserver
 from bkctl.replicas.checker import LedgerChecker
 from bkctl.runtime.tasks import cancel
-from tests.support.embedded_bookie import metadata_store
+from tests.support.embedded_bookie import OWN_DISK, metadata_store
+from tests.support.small_disks import small_disks
 from tests.unit.autorecovery.helpers import lose_bookie, new_fragment_replicator, new_ledger_replicator
 from tests.unit.client.fake_cluster import FakeCluster
-from tests.unit.server.gc.filling_world import bookie_on_small_disks
 from tests.unit.server.gc_world import ME, World, described, world
 
 pytestmark = [pytest.mark.simulated, pytest.mark.system]
@@ -100,16 +100,16 @@ async def autorecovery(service, state, _directory, size):
 
 @asynccontextmanager
 async def bookie(usage, interval_ms, directory, size):
-    async with bookie_on_small_disks(
-        directory,
-        gcOverreplicatedLedgerWaitTime=interval_ms,
-        flushInterval="10000",
-        diskCheckInterval="10000",
-    ) as w:
-        for _ in range(size):
-            await w.written(described([ME], last=0), 1)
-        w.volumes[0].fill_to(usage)
-        yield
+    with small_disks() as fs:
+        volume = fs.mount(directory, 1 << 40)
+        async with world(
+            directory, fs=fs, gcOverreplicatedLedgerWaitTime=interval_ms, gcWaitTime=None, **OWN_DISK
+        ) as w:
+            for _ in range(size):
+                await w.written(described([ME], last=0), 1)
+            volume.fill_to(usage)
+            yield
+            assert any(disk.pressure for disk in w.server.collector._pressed_disks()) == (usage > 0.9)
 
 
 SERVICES = {  # with the most requests in two minutes
@@ -125,8 +125,8 @@ CASES = {
     for state in ("idle", "blocked", "locked", "disabled")
 } | {
     "bookie, idle": (partial(bookie, 0.5, None), 10),
-    "bookie, pressure": (partial(bookie, 0.92, None), 220),
-    "bookie, pressure and a fixed interval": (partial(bookie, 0.92, "86400000"), 220),
+    "bookie, pressure": (partial(bookie, 0.94, None), 220),
+    "bookie, pressure and a fixed interval": (partial(bookie, 0.94, "86400000"), 220),
 }
 
 
