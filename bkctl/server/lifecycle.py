@@ -396,7 +396,7 @@ class BookieServer:
         await self.labels.update(self.guard)
         await self.disk_checks.mark_dirty()
         if self.settings.check_first_adds and disks.preboot.scan is not None:
-            self.known_fences.adopt(disks.preboot.scan)
+            self._startup_scan.adopt(disks.preboot.scan)
         elif self.settings.check_first_adds:
             context.tasks.spawn(self._startup_scan.run())
             await self._startup_scan.wait_for_newest()

@@ -21,7 +21,7 @@ from bkctl.runtime.batches import batched
 from bkctl.runtime.rate_limiter import RateLimiter
 from bkctl.runtime.tasks import for_each, wait_for
 from bkctl.runtime.text import count_of
-from bkctl.server.admission.known_fences import KnownFences, OldLedgers
+from bkctl.server.admission.known_fences import CompleteScan, KnownFences, OldLedgers
 from bkctl.types import LedgerId, LedgerMetadata
 
 log = logging.getLogger(__name__)
@@ -46,6 +46,11 @@ class StartupScan:
     async def wait_for_newest(self) -> None:
         """Wait until the newest ledgers have been read, but only briefly, because the start waits for it."""
         await wait_for(self._has_read_newest, _START_DELAY_S_MAX)
+
+    def adopt(self, scan: CompleteScan) -> None:
+        """Use the scan of the pre-boot check instead of `run`."""
+        self._fences.adopt(scan)
+        log.info("checked which of the ledgers are open during the pre-boot check")
 
     async def run(self) -> None:
         """Scan the ledgers once, however long the store is unavailable."""

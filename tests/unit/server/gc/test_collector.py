@@ -239,19 +239,19 @@ async def test_a_ledger_that_is_restored_during_the_last_check_stays_once_its_en
     async with world(tmp_path) as w:
         await w.write(1, listed=False)
         tree = w.server.store.tree
-        exists = tree.exists
+        get_many = tree.get_many
 
-        async def late(path: str, watcher: object = None) -> object:
-            found = await exists(path)
-            if path.endswith("/L0001"):
+        async def late(paths: list[str]) -> object:
+            found = await get_many(paths)
+            if paths[0].endswith("/L0001"):
                 await w.create(1)
                 assert await w.server.reads.availability(1)
             return found
 
-        tree.exists = late  # type: ignore[method-assign, assignment]
+        tree.get_many = late  # type: ignore[method-assign, assignment]
         await w.collector.run_now()
         assert (w.held(), w.collector.status().error) == ({1}, None)
-        tree.exists = exists  # type: ignore[method-assign]
+        tree.get_many = get_many  # type: ignore[method-assign]
         await w.delete(1)
         await w.collector.run_now()
         assert w.held() == set()
