@@ -138,7 +138,7 @@ def add_context(
 
     `bkctl context add b zk://h1:2181/ledgers --ca ca.crt --cert b.crt --key b.key`
 
-    `bkctl context add far zk://h1:2181/ledgers --proxy-url socks5://localhost:1080`
+    `bkctl context add eu zk://h1:2181/ledgers --proxy-url socks5://localhost:1080`
 
     The context stores the cluster's instance id, and then rejects changes to any other cluster at that URI.
     If the cluster is unavailable, the first command that reaches it stores the id.
