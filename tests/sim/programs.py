@@ -225,6 +225,11 @@ class Writer(Program):
 
     def _add_at(self, entry_id: int, payload: bytes) -> None:
         assert isinstance(self.handle, LedgerWriterAdv)
+        if self.handle._is_sealed:  # `close` rejects adds before the state machine has left OPEN
+            with suppress(LedgerClosedError):
+                self.handle.append(payload, entry_id)
+                raise AssertionError(f"entry {entry_id} was accepted during the close")
+            return
         if entry_id in self.cluster.oracle.payloads:
             with suppress(DuplicateEntryIdError):
                 self.handle.append(payload, entry_id)
