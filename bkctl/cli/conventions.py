@@ -9,7 +9,6 @@ import click
 from typer.core import TyperOption
 
 from bkctl.cli.audit import audited_command
-from bkctl.cli.dry_run import dry_run_scope
 from bkctl.cli.event_loop import command_loop, run
 from bkctl.cli.name_lists import accept_name_lists
 from bkctl.cli.next_steps import explain_unreachable
@@ -80,6 +79,8 @@ def _in_change_scope(callback: Callable[..., Any]) -> Callable[..., Any]:
     def invoke(**arguments: Any) -> Any:
         dry_run = is_dry_run() or arguments.get("dry_run")  # `shell` commands have flags of their own
         if dry_run:
+            from bkctl.cli.dry_run import dry_run_scope
+
             with dry_run_scope():
                 callback(**arguments)
             return None

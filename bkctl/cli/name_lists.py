@@ -6,8 +6,6 @@ from typing import Any
 
 import click
 
-from bkctl.cli.standard_input import STDIN
-
 _NOUNS = {"BOOKIE": "bookie ids", "STREAM": "stream names"}  # by metavar
 
 
@@ -25,6 +23,8 @@ def _expanding(callback: Callable[..., Any], name: str, metavar: str) -> Callabl
     def invoke(**arguments: Any) -> Any:
         if not arguments[name]:
             return callback(**arguments)
+        from bkctl.cli.standard_input import STDIN
+
         noun = _NOUNS[metavar]
         names = [
             each for word in arguments[name] for each in (_on_stdin(metavar) if word == STDIN else [word])

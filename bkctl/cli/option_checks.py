@@ -11,7 +11,6 @@ from bkctl.cli.confirm import note
 from bkctl.cli.ignored_options import find_ignored, why_inapplicable
 from bkctl.cli.option_warnings import begin_change, given_options, name_of, warn_ambiguous, warn_ignored
 from bkctl.cli.options import global_options, is_dry_run
-from bkctl.cli.parameters import takes_value
 from bkctl.cli.traits import Traits, traits_of
 
 if TYPE_CHECKING:
@@ -97,6 +96,10 @@ def _warn_of_repetitions(context: click.Context) -> None:
     with suppress(click.UsageError):  # some commands first translate the flags of Apache BookKeeper
         _, _, parameters = context.command.make_parser(context).parse_args(list(context.meta[WORDS_KEY]))
         for parameter, count in Counter(parameters).items():
+            if count == 1:
+                continue
+            from bkctl.cli.parameters import takes_value
+
             is_checked = parameter.expose_value or parameter.name in ("columns", "sort", "query")
-            if count > 1 and is_checked and takes_value(parameter) and not parameter.multiple:
+            if is_checked and takes_value(parameter) and not parameter.multiple:
                 note(f"warning: {name_of(parameter)} is given {count} times, but only the last value counts")

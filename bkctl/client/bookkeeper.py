@@ -38,8 +38,6 @@ from bkctl.client.transport.handshake import credentials_of
 from bkctl.client.transport.pool import BookiePool
 from bkctl.client.write.batcher import AddBatcher
 from bkctl.client.write.timeouts import CHECKS_PER_TIMEOUT, SharedTimer
-from bkctl.client.writer import LedgerWriter
-from bkctl.client.writer_adv import LedgerWriterAdv
 from bkctl.errors import (
     BkctlError,
     ClientClosedError,
@@ -75,11 +73,13 @@ from bkctl.types import (
 
 if TYPE_CHECKING:
     from bkctl.client.reused_id import ReusedIds
+    from bkctl.client.writer import LedgerWriter
+    from bkctl.client.writer_adv import LedgerWriterAdv
 
 _CREATOR_TOKENS = (1 << 63) - 2
 
 T = TypeVar("T")
-W = TypeVar("W", bound=LedgerWriter)
+W = TypeVar("W", bound="LedgerWriter")
 
 _checked_creation = checked(
     ensemble_size=POSITIVE_INT, write_quorum_size=POSITIVE_INT, ack_quorum_size=POSITIVE_INT
@@ -249,7 +249,7 @@ class BookKeeper:
         custom_metadata: Mapping[str, bytes] | None = None,
         ledger_id: int | None = None,
         deferred_sync: bool = False,
-    ) -> LedgerWriter:
+    ) -> "LedgerWriter":
         """Create a ledger and open it for writing.
 
         Only the metadata is written. The bookies learn of the ledger with its first entry.
@@ -279,6 +279,8 @@ class BookKeeper:
                 keeps the fence of a deleted ledger with this id.
             ConflictError: Too many bookies cannot delete the entries of such a ledger.
         """
+        from bkctl.client.writer import LedgerWriter  # readers do not need the write path
+
         return await self._new_writer(
             LedgerWriter,
             RoundRobinSchedule(ensemble_size, write_quorum_size, ack_quorum_size),
@@ -301,7 +303,7 @@ class BookKeeper:
         custom_metadata: Mapping[str, bytes] | None = None,
         ledger_id: int | None = None,
         deferred_sync: bool = False,
-    ) -> LedgerWriterAdv:
+    ) -> "LedgerWriterAdv":
         """Create a ledger whose entry ids are chosen by the caller.
 
         The arguments and errors are those of `create_ledger`.
@@ -309,6 +311,8 @@ class BookKeeper:
         Returns:
             The writer of the new ledger.
         """
+        from bkctl.client.writer_adv import LedgerWriterAdv  # readers do not need the write path
+
         return await self._new_writer(
             LedgerWriterAdv,
             RoundRobinSchedule(ensemble_size, write_quorum_size, ack_quorum_size),

@@ -1,5 +1,6 @@
 """Finds client settings that would silently do nothing, or that fail only when a client is first needed."""
 
+import difflib
 from collections.abc import Iterator
 from dataclasses import fields, replace
 from pathlib import Path
@@ -56,8 +57,6 @@ def _misspelt_keys(path: str) -> Iterator[str]:
     others = [key for key in found.assignments if key not in own]
     if not others:
         return
-    import difflib
-
     from bkctl.config import upstream_keys
     from bkctl.config.bookie import BookieSettings, settings_as_text
 

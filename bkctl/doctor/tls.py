@@ -22,6 +22,7 @@ from bkctl.errors import (
 from bkctl.metadata.registration import RegistrationClient
 from bkctl.runtime import connection_errors, running_time
 from bkctl.runtime.resolver import Proxy
+from bkctl.runtime.text import strip_bookie_prefix
 from bkctl.security.certificate import CertificateInfo, format_days, parse_certificates
 from bkctl.security.key_stores import read_password, trusted_certificates
 from bkctl.security.presented import other_key_stores
@@ -210,7 +211,7 @@ async def check_plaintext(channel: BookieChannel, *, as_bookie: bool) -> Check:
         fix = f"if the bookie requires TLS: {enable}"
         return Check(CheckArea.TLS, "plaintext", CheckState.PROBLEM, bookie_id, detail, fix)
     except (BookieHandleNotAvailableError, RequestTimeoutError) as error:
-        detail = connection_errors.strip_bookie_prefix(str(error), bookie_id)
+        detail = strip_bookie_prefix(str(error), bookie_id)
         return Check(CheckArea.TLS, "plaintext", CheckState.UNKNOWN, bookie_id, detail)
     except BookKeeperError:  # usually "no such ledger"
         pass

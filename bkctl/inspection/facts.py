@@ -10,7 +10,7 @@ from bkctl.formats.entry_set import EntrySet
 from bkctl.formats.recovery_adds import RecoveryAdds
 from bkctl.quorum.gaps import Gap, GapFinder, Stripe
 from bkctl.quorum.reachability import Unreachable
-from bkctl.runtime.connection_errors import strip_bookie_prefix
+from bkctl.runtime.text import strip_bookie_prefix
 from bkctl.types import BookieId, LedgerId, LedgerMetadata
 
 if TYPE_CHECKING:

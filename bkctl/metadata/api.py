@@ -32,7 +32,7 @@ from bkctl.errors import BadVersionError, NodeExistsError, NoNodeError
 
 if TYPE_CHECKING:
     from bkctl.metadata.outage import Outage
-    from bkctl.metadata.scan import Pace
+    from bkctl.metadata.pace import Pace
 
 T = TypeVar("T")
 

@@ -8,14 +8,17 @@ Source: Pulsar's DualMetadataStore.
 """
 
 import logging
+from typing import TYPE_CHECKING
 
 from bkctl.errors import MetadataAccessError, MetadataStoreError
 from bkctl.formats.pulsar_migration import Holder, Migration, encode_holder
 from bkctl.metadata.api import MetadataTree, Node, SessionState, WatchEvent
 from bkctl.metadata.migration_guard import MigrationGuard
-from bkctl.metadata.migration_target import MigrationTarget
 from bkctl.metadata.scan import scan_nodes
 from bkctl.runtime.tasks import wait_for
+
+if TYPE_CHECKING:
+    from bkctl.metadata.migration_target import MigrationTarget
 
 _RETRY_S = 1.0
 
@@ -75,7 +78,7 @@ class Participant:
         await self._hold_node()
         return False
 
-    async def _prepare(self, target: MigrationTarget, migration: Migration) -> None:
+    async def _prepare(self, target: "MigrationTarget", migration: Migration) -> None:
         await self._guard.writes_ended()
         try:
             await target.prepare(migration, self._source, self._guard.registrations)

@@ -21,7 +21,8 @@ from bkctl.metadata.bookie_nodes import no_cluster
 from bkctl.metadata.cluster import read_instance_id
 from bkctl.metadata.flat_store import Outline, read_outline
 from bkctl.metadata.generations import timeline_path
-from bkctl.metadata.scan import WINDOW_BYTES_MAX, Listing, scan_children, scan_keys, size_of
+from bkctl.metadata.pace import WINDOW_BYTES_MAX
+from bkctl.metadata.scan import Listing, scan_children, scan_keys, size_of
 from bkctl.runtime.tasks import together
 
 Found = list[tuple[str, Node | None]]

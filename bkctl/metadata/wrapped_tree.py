@@ -8,7 +8,7 @@ from bkctl.metadata.api import MetadataTree, Node, Op, SessionState, Sharding, S
 
 if TYPE_CHECKING:
     from bkctl.metadata.outage import Outage
-    from bkctl.metadata.scan import Pace
+    from bkctl.metadata.pace import Pace
 
 T = TypeVar("T")
 

@@ -15,7 +15,7 @@ from bkctl.monitoring.under_replication import (
     ledgers_on,
     under_replicated,
 )
-from bkctl.runtime.connection_errors import strip_bookie_prefix
+from bkctl.runtime.text import strip_bookie_prefix
 
 
 class Evidence(enum.Enum):

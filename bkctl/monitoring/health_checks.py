@@ -45,8 +45,8 @@ from bkctl.monitoring.under_replication import (
     unreadable_ledgers,
 )
 from bkctl.quorum.reachability import Failure, Unreachable, find_unreachable
-from bkctl.runtime.connection_errors import TIMEOUT_REASON, names, strip_bookie_prefix
-from bkctl.runtime.text import count_of
+from bkctl.runtime.connection_errors import names
+from bkctl.runtime.text import TIMEOUT_REASON, count_of, strip_bookie_prefix
 from bkctl.runtime.timestamps import iso_time
 from bkctl.security.certificate import RENEWAL_LEAD_MS, format_days
 from bkctl.types import BookieId

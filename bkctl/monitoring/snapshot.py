@@ -15,7 +15,7 @@ from bkctl.formats.disk_parts import Capacity, DiskUse, estimate_capacity
 from bkctl.formats.events import Event as Event
 from bkctl.formats.events import Severity as Severity
 from bkctl.formats.scrub import ScrubStatus
-from bkctl.runtime.connection_errors import strip_bookie_prefix
+from bkctl.runtime.text import strip_bookie_prefix
 
 T = TypeVar("T")
 

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from typing import NamedTuple
 
 from bkctl.errors import BookieHandleNotAvailableError, BookKeeperError, ConnectionFault, RequestTimeoutError
-from bkctl.runtime.connection_errors import strip_bookie_prefix
+from bkctl.runtime.text import strip_bookie_prefix
 
 SECURITY_FAULTS = (
     ConnectionFault.SECURITY,
@@ -41,7 +41,7 @@ class Failure(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Unreachable:
-    """None of `count` registered bookies responds. `example` names one of them with its failure."""
+    """The finding that none of `count` registered bookies responds. `example` names one with its failure."""
 
     count: int
     example: str

@@ -6,11 +6,10 @@ import socket
 from collections.abc import Collection, Mapping
 from typing import TypeVar
 
-from bkctl.runtime.text import first_of
+from bkctl.runtime.text import TIMEOUT_REASON, first_of
 
 Name = TypeVar("Name", bound=str)
 
-TIMEOUT_REASON = "no response in time"
 _NAMED_MAX = 5  # bookies that one line lists by name
 _NUMBERS = re.compile(r"\[Errno (-?\d+)\]")  # asyncio joins the errors of a host's addresses in one text
 _NO_SUCH_HOST = (socket.EAI_NONAME, getattr(socket, "EAI_NODATA", socket.EAI_NONAME))
@@ -59,17 +58,6 @@ def _words(number: int, host: str) -> str:
         )
     words = os.strerror(number)
     return words[:1].lower() + words[1:]
-
-
-def strip_bookie_prefix(error: str | None, bookie_id: str) -> str:
-    """Return the reason in an error message, without the leading bookie id."""
-    text = (
-        (error or TIMEOUT_REASON)
-        .removeprefix(f"bookie {bookie_id}: ")
-        .removeprefix(f"bookie {bookie_id} is ")
-    )
-    about = f"bookie {bookie_id} "
-    return f"it {text.removeprefix(about)}" if text.startswith(about) else text
 
 
 def describe_unresponsive(reasons: Mapping[Name, str]) -> str:

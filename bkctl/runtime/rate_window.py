@@ -16,7 +16,7 @@ class RateWindow:
     amount that was finished while its request was in flight. A response within the target can only enlarge
     the window, because the caller may have had little to send. A later one can only reduce it.
 
-    If responses stay late for `patience_s` although the window is at its minimum, the caller is not the
+    If responses stay late for `adapt_after_s` although the window is at its minimum, the caller is not the
     cause, and their latency becomes the least one.
 
     Attributes:
@@ -33,10 +33,10 @@ class RateWindow:
         *,
         queue_s: float,
         tolerance: float = 2.0,
-        patience_s: float = 0.0,
+        adapt_after_s: float = 0.0,
     ) -> None:
         self._minimum, self._maximum = min(minimum, maximum), maximum
-        self._queue_s, self._tolerance, self._patience_s = queue_s, tolerance, patience_s
+        self._queue_s, self._tolerance, self._adapt_after_s = queue_s, tolerance, adapt_after_s
         self.size = max(self._minimum, min(initial, maximum))
         self.in_flight = 0
         self.least_latency_s = 0.0
@@ -79,5 +79,5 @@ class RateWindow:
         self.size = max(self._minimum, min(self.size, int(wanted)))
         if self.size == self._minimum:
             self._minimal_since_s = min(self._minimal_since_s, now_s)
-            if started_s >= self._minimal_since_s + self._patience_s and load <= 2 * self._minimum:
+            if started_s >= self._minimal_since_s + self._adapt_after_s and load <= 2 * self._minimum:
                 self.least_latency_s = latency_s

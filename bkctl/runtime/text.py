@@ -11,6 +11,8 @@ import unicodedata
 from collections.abc import Collection
 from itertools import islice, pairwise
 
+TIMEOUT_REASON = "no response in time"
+
 _SECONDS = ((86_400, "d"), (3_600, "h"), (60, "m"), (1, "s"))
 _MARKS = (
     (codecs.BOM_UTF8, "utf-8"),
@@ -171,3 +173,14 @@ def _cells(character: str) -> int:
     if unicodedata.combining(character):
         return 0
     return 2 if unicodedata.east_asian_width(character) in ("W", "F") else 1
+
+
+def strip_bookie_prefix(error: str | None, bookie_id: str) -> str:
+    """Return the reason in an error message, without the leading bookie id."""
+    text = (
+        (error or TIMEOUT_REASON)
+        .removeprefix(f"bookie {bookie_id}: ")
+        .removeprefix(f"bookie {bookie_id} is ")
+    )
+    about = f"bookie {bookie_id} "
+    return f"it {text.removeprefix(about)}" if text.startswith(about) else text

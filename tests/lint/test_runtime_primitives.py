@@ -24,19 +24,12 @@ _ALLOWED = {
     # These are not maps: the tasks come and go on request, serve an endless queue, or follow from results.
     "localcluster/cluster.py supervise: workers",
     "autorecovery/worker/replication_worker.py _work: workers",
-    "client/read/read_ahead.py batches: window",
     # This one only waits for the journal after each batch.
     "server/integrity/check.py _check_segment: batches",
     # A whole batch decides whether the next one starts.
     "autorecovery/gap_check/check.py _changed_ends: batches",
-    "monitoring/past_events.py ledger_creation_events: batches",
     # Each batch is output, and nothing is in flight while its consumer runs or abandons the generator.
-    "cli/commands/log/app.py _list: batches",
-    "cli/commands/metadata/browse.py _below: batches",
     "operations/bookies/verify.py check_replication: batches",
-    "pulsar/catalogue.py all_schemas: batches",
-    "pulsar/catalogue.py topics: batches",
-    "streams/store.py streams: batches",
 }
 
 

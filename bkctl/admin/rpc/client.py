@@ -37,6 +37,7 @@ from bkctl.metadata.registration import RegistrationClient
 from bkctl.runtime import connection_errors, resolver
 from bkctl.runtime.addresses import authority
 from bkctl.runtime.tasks import together
+from bkctl.runtime.text import TIMEOUT_REASON
 from bkctl.runtime.tunnel import Tunnel
 from bkctl.types import Address, BookieId
 
@@ -298,7 +299,7 @@ class AdminClient:
         except grpc.aio.AioRpcError as error:
             raise self._error_of(error) from error
         except TimeoutError:
-            reason = resolver.describe_stalled(self.address.host) or connection_errors.TIMEOUT_REASON
+            reason = resolver.describe_stalled(self.address.host) or TIMEOUT_REASON
             reason = "the client was closed" if self._is_closed else reason
             raise BookieHandleNotAvailableError(f"{self._where}: {reason}") from None
 

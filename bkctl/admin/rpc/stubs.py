@@ -23,7 +23,7 @@ from bkctl.errors import (
     TooManyRequestsError,
     UnauthorizedAccessError,
 )
-from bkctl.runtime.connection_errors import TIMEOUT_REASON
+from bkctl.runtime.text import TIMEOUT_REASON
 
 SERVICE = admin_pb2.DESCRIPTOR.services_by_name["BookieAdmin"]
 

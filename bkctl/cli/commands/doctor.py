@@ -23,8 +23,7 @@ from bkctl.cli.shared.symbols import status_symbol
 from bkctl.doctor.check import Check, CheckArea, CheckState
 from bkctl.errors import BadInputError, BkctlError, BookieStartError, NotFoundError
 from bkctl.operations.bookies.control import resolve_own_bookie_id
-from bkctl.runtime.connection_errors import strip_bookie_prefix
-from bkctl.runtime.text import count_of, one_line
+from bkctl.runtime.text import count_of, one_line, strip_bookie_prefix
 from bkctl.types import BookieId
 
 if TYPE_CHECKING:

@@ -2,8 +2,7 @@
 
 from bkctl.cli.render import Row
 from bkctl.cli.shared.ledger_rows import quorums_text
-from bkctl.runtime.connection_errors import strip_bookie_prefix
-from bkctl.runtime.text import count_of
+from bkctl.runtime.text import count_of, strip_bookie_prefix
 
 
 def created(row: Row) -> str:

@@ -62,8 +62,8 @@ class UnconfirmedEntries:
                 async for _ in asked:
                     if limit.when() is None and guaranteed_lac(schedule, lacs) is not None:
                         # A bookie that lags this far behind enough others is not heard by readers either.
-                        wait_s = 2 * lac_wait_s(self._round_trip_s)
-                        limit.reschedule(asyncio.get_running_loop().time() + wait_s)
+                        grace_s = 2 * lac_wait_s(self._round_trip_s)
+                        limit.reschedule(asyncio.get_running_loop().time() + grace_s)
         if (lac := guaranteed_lac(schedule, lacs)) is None:
             raise ReadError(f"ledger {self._reader.ledger_id}: too few bookies reported its last entry")
         return range(max(lac + 1, segment.first_entry_id), max(stored) + 1)

@@ -107,10 +107,10 @@ class AddPacer:
         if not self._held:
             return
         now_s, oldest = self._loop.time(), self._pieces[0]
-        patience_s = _STALL_S + 2 * self._progress.latency_s
+        timeout_s = _STALL_S + 2 * self._progress.latency_s
         is_blocking = (
-            now_s - oldest.sent_s >= patience_s
-            and not self._link.explains_wait(oldest.sent_s, patience_s, now_s)
+            now_s - oldest.sent_s >= timeout_s
+            and not self._link.explains_wait(oldest.sent_s, timeout_s, now_s)
             and any(
                 (last[0] if last else cut_adds(frames, 0, len(frames))[2]) != oldest.ledger_id
                 for frames, last, _ in self._held

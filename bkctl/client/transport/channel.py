@@ -29,7 +29,6 @@ from bkctl.errors import (
     NoSuchEntryError,
     NoSuchLedgerError,
 )
-from bkctl.formats.availability import Availability
 from bkctl.formats.bookie_identity import BookieTarget
 from bkctl.formats.entry_batch import CONSECUTIVE, IdPattern
 from bkctl.quorum.fast_path import FastPath
@@ -37,6 +36,9 @@ from bkctl.quorum.responses import note_stored
 from bkctl.types import INVALID_ENTRY_ID, BookieId
 from bkctl.wire.client_connection import ClientConnectionV2
 from bkctl.wire.events import AddRejected, AddRunsStored, AddsStored, IdState, LongPollResponse
+
+if TYPE_CHECKING:
+    from bkctl.formats.availability import Availability
 
 if TYPE_CHECKING:  # the import takes 30 ms, so it is deferred until a v3 connection opens
     from bkctl.formats.disk_parts import Capacity
@@ -396,12 +398,12 @@ class BookieChannel:
         connection = self._open_v3()
         await connection.request(*connection.machine.force_ledger(ledger_id), self._read_timeout_ms)
 
-    async def list_entries(self, ledger_id: int, identity: bytes | None = None) -> Availability:
+    async def list_entries(self, ledger_id: int, identity: bytes | None = None) -> "Availability":
         """Return which entries the bookie stores. With `identity`, those of another ledger do not count."""
         response = await self._read(
             self._request, Release.LISTS, lambda machine: machine.list_entries(ledger_id, identity)
         )
-        return cast(Availability, response)
+        return cast("Availability", response)
 
     async def bookie_info(self) -> tuple[int, int]:
         """Return the total and the free bytes of the bookie's ledger directories."""

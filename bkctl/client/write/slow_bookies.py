@@ -15,7 +15,7 @@ from functools import partial
 from bkctl.client.ensemble.actions import ActionRunner
 from bkctl.client.ensemble.bookie_watcher import BookieWatcher
 from bkctl.client.transport.channel import BookieChannel
-from bkctl.client.transport.progress import SLOW_FACTOR
+from bkctl.client.transport.downlink import SLOW_FACTOR
 from bkctl.errors import BkctlError
 from bkctl.quorum.add_pipeline import ACCEPTING_ADDS
 from bkctl.quorum.adds import LedgerAdds

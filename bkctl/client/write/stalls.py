@@ -8,10 +8,13 @@ import asyncio
 import logging
 from collections.abc import Callable, Mapping
 from math import inf
+from typing import TYPE_CHECKING
 
 from bkctl.client.transport.channel import BookieChannel
-from bkctl.quorum.adds import LedgerAdds
 from bkctl.types import BookieId
+
+if TYPE_CHECKING:
+    from bkctl.quorum.adds import LedgerAdds
 
 STALL_S_MIN = 60.0
 _STALL_TIMEOUTS = 12
@@ -25,7 +28,7 @@ class StallMonitor:
 
     def __init__(
         self,
-        adds: LedgerAdds,
+        adds: "LedgerAdds",
         channels: Mapping[BookieId, BookieChannel],
         add_timeout_ms: int,
         perform: Callable[..., None],

@@ -9,17 +9,20 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import partial
 from itertools import islice
 from math import inf
+from typing import TYPE_CHECKING
 
 from bkctl.client.ensemble.actions import ActionRunner
 from bkctl.client.transport.channel import BookieChannel
-from bkctl.client.write.bookie_retry import BookieRetry
-from bkctl.client.write.slow_bookies import SlowBookies
 from bkctl.client.write.stalls import StallMonitor
 from bkctl.errors import BookKeeperError, RequestTimeoutError
 from bkctl.quorum.add_pipeline import ACCEPTING_ADDS
-from bkctl.quorum.adds import LedgerAdds
 from bkctl.runtime import running_time
 from bkctl.types import BookieId, EntryId
+
+if TYPE_CHECKING:
+    from bkctl.client.write.bookie_retry import BookieRetry
+    from bkctl.client.write.slow_bookies import SlowBookies
+    from bkctl.quorum.adds import LedgerAdds
 
 _CALLBACKS_PER_ITERATION = 100  # per event loop iteration, which then takes less than a millisecond
 
@@ -150,9 +153,9 @@ class BookieMonitor:
 
     def __init__(
         self,
-        adds: LedgerAdds,
-        absent: BookieRetry,
-        slow: SlowBookies,
+        adds: "LedgerAdds",
+        absent: "BookieRetry",
+        slow: "SlowBookies",
         actions: ActionRunner,
         rounds: SharedTimer,
         timeout_ms: int,
@@ -212,7 +215,7 @@ class QuorumMonitor:
     """Fails the writer if an add waits longer than `timeout_ms` for its ack quorum. 0 disables this."""
 
     def __init__(
-        self, adds: LedgerAdds, actions: ActionRunner, timeout_ms: int, perform: Callable[..., None]
+        self, adds: "LedgerAdds", actions: ActionRunner, timeout_ms: int, perform: Callable[..., None]
     ) -> None:
         self._adds = adds
         self._actions = actions

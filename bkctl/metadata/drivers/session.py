@@ -8,7 +8,8 @@ from bkctl.errors import MetadataLostError
 from bkctl.metadata.api import EventKind, MetadataTree, Node, SessionState, Watcher, WatchEvent
 from bkctl.metadata.drivers.validation import parent_and_name
 from bkctl.metadata.outage import Outage
-from bkctl.metadata.scan import Pace, scan_children
+from bkctl.metadata.pace import Pace
+from bkctl.metadata.scan import scan_children
 from bkctl.runtime.batches import batched
 from bkctl.runtime.tasks import cancel
 

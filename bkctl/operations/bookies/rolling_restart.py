@@ -63,7 +63,7 @@ from bkctl.operations.bookies.stop_cache import SettledLedgers
 from bkctl.operations.bookies.stop_check import StopCheck
 from bkctl.operations.metadata.recording import without_undo
 from bkctl.operations.progress import ProgressCallback, notify, report_step
-from bkctl.runtime.connection_errors import strip_bookie_prefix
+from bkctl.runtime.text import strip_bookie_prefix
 from bkctl.runtime.timestamps import iso_time
 from bkctl.types import Address, BookieId, LedgerMetadata
 

@@ -48,8 +48,8 @@ from bkctl.quorum.stop_safety import (
     takes_scarce_spare,
 )
 from bkctl.replicas.checker import LIST_TIMEOUT_MS, ReplicaLister
-from bkctl.runtime.connection_errors import strip_bookie_prefix
 from bkctl.runtime.tasks import ConcurrentMap, map_concurrently, together
+from bkctl.runtime.text import strip_bookie_prefix
 from bkctl.types import BookieId, LedgerId, LedgerMetadata, MetadataState
 
 _GROUPS_AT_ONCE = 32  # of the scan, while bookies are asked about their ledgers

@@ -37,8 +37,8 @@ from bkctl.replicas.lost_entries import bookies_holding, entries_placed_on
 from bkctl.replicas.reader import BATCH_BYTES, NO_RESPONSE
 from bkctl.replicas.sampling import ReplicaSampler
 from bkctl.runtime.batches import batched
-from bkctl.runtime.connection_errors import strip_bookie_prefix
 from bkctl.runtime.tasks import together
+from bkctl.runtime.text import strip_bookie_prefix
 from bkctl.types import INVALID_ENTRY_ID, BookieId, EntryId, LedgerId, LedgerMetadata, MetadataState
 
 _IN_FLIGHT_S = 1.0  # for the newest adds to reach the rest of their write sets

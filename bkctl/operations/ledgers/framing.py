@@ -12,10 +12,12 @@ import enum
 from collections.abc import Sequence
 from itertools import chain
 from struct import Struct
-from typing import Protocol
+from typing import TYPE_CHECKING, Protocol
 
 from bkctl.errors import BadInputError
-from bkctl.operations.ledgers.unterminated_lines import UnterminatedLines
+
+if TYPE_CHECKING:
+    from bkctl.operations.ledgers.unterminated_lines import UnterminatedLines
 
 _LENGTH = Struct(">I")
 
@@ -44,7 +46,7 @@ class EntrySplitter(Protocol):
 class LineSplitter:
     """Splits a stream at newlines, and adds the entries that no newline follows to `unended`."""
 
-    def __init__(self, entry_bytes_max: int, unended: UnterminatedLines) -> None:
+    def __init__(self, entry_bytes_max: int, unended: "UnterminatedLines") -> None:
         self._entry_bytes_max = entry_bytes_max
         self._unended = unended
         self._entries = 0
@@ -120,7 +122,7 @@ class LengthPrefixSplitter:
         return []
 
 
-def frame_lines(payloads: Sequence[bytes], first: int, unended: UnterminatedLines) -> bytes:
+def frame_lines(payloads: Sequence[bytes], first: int, unended: "UnterminatedLines") -> bytes:
     """Join the entries from id `first` on as lines, with no newline after those in `unended`."""
     if not unended.any_of(first, first + len(payloads) - 1):
         return frame_entries(payloads, Framing.LINE)

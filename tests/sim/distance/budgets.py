@@ -9,7 +9,10 @@ from tests.sim.distance.cluster import DistantCluster
 
 
 class Budget(NamedTuple):
-    """`before` prepares the cluster. `sequential` is the reason why items must be handled one at a time."""
+    """The round trips that a command may take.
+
+    `before` prepares the cluster. `sequential` is the reason why items must be handled one at a time.
+    """
 
     trips: int
     line: str

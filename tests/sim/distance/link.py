@@ -15,8 +15,9 @@ BYSTANDER = 9_999  # a ledger that no command names, so that only a scan reads i
 
 
 class Link:
-    """`trips` is the longest chain of requests in which each was sent after the response to the one before.
+    """A simulated network link that counts round trips.
 
+    `trips` is the longest chain of requests in which each was sent after the response to the one before.
     Unlike the elapsed time, it omits a command's deliberate pauses. TCP's handshakes are not counted.
     """
 

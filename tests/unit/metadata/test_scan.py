@@ -16,7 +16,8 @@ from bkctl.metadata.api import ANY_VERSION, CreateOp, Node, Stat, Watcher
 from bkctl.metadata.drivers.memory import MemoryStore, MemoryTree
 from bkctl.metadata.ledgers import LedgerManager
 from bkctl.metadata.migration_guard import MigrationGuard
-from bkctl.metadata.scan import WINDOW_BYTES_MAX, list_children, read_nodes, scan_nodes, size_of
+from bkctl.metadata.pace import WINDOW_BYTES_MAX
+from bkctl.metadata.scan import list_children, read_nodes, scan_nodes, size_of
 from bkctl.metadata.tree_walk import TreeWalk
 from tests.unit.metadata.world import METADATA, ROOT, cluster
 

@@ -8,6 +8,7 @@ import pytest
 
 from bkctl.errors import BookieHandleNotAvailableError
 from bkctl.runtime import connection_errors
+from bkctl.runtime.text import TIMEOUT_REASON, strip_bookie_prefix
 
 REFUSED = "Connect call failed ('127.0.0.1', 3181)"
 BOTH = f"Multiple exceptions: [Errno 111] Connect call failed ('::1', 3181, 0, 0), [Errno 111] {REFUSED}"
@@ -47,7 +48,7 @@ def test_each_failure_has_its_reason(error: Exception, words: str) -> None:
     ],
 )
 def test_a_reason_behind_a_name_does_not_repeat_it(text: str | None, reason: str) -> None:
-    assert connection_errors.strip_bookie_prefix(text, "b1:3181") == reason
+    assert strip_bookie_prefix(text, "b1:3181") == reason
 
 
 def test_bookies_with_the_same_reason_stand_together() -> None:
@@ -58,7 +59,7 @@ def test_bookies_with_the_same_reason_stand_together() -> None:
     late = {
         "b1": connection_errors.within(3_000),
         "b2": connection_errors.within(3_000),
-        "b3": connection_errors.TIMEOUT_REASON,
+        "b3": TIMEOUT_REASON,
     }
     assert (
         connection_errors.describe_unresponsive(late)

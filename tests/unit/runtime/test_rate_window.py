@@ -34,7 +34,7 @@ def test_the_size_follows_the_rate_in_both_directions(latency_s):
 
 
 def test_a_lasting_rise_of_the_latency_reduces_the_size_only_for_a_while():
-    server = Server(patience_s=20)
+    server = Server(adapt_after_s=20)
     server.run(1, 100, 0.001)
     assert server.run(15, 100, 1) == 4
     assert server.run(30, 100, 1) > 100

@@ -33,8 +33,8 @@ from bkctl.errors import (
     RefusedError,
 )
 from bkctl.operations.status import bookies as listing
-from bkctl.runtime.connection_errors import describe_unresponsive, strip_bookie_prefix
-from bkctl.runtime.text import format_bytes
+from bkctl.runtime.connection_errors import describe_unresponsive
+from bkctl.runtime.text import format_bytes, strip_bookie_prefix
 from bkctl.types import BookieId
 
 if TYPE_CHECKING:

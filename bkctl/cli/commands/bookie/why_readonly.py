@@ -12,7 +12,8 @@ from bkctl.cli.shared.admin_calls import Bookies
 from bkctl.cli.shared.bookie_options import ConfFile
 from bkctl.errors import BkctlError, MetadataStoreError, NotFoundError
 from bkctl.operations.bookies.control import resolve_own_bookie_id
-from bkctl.runtime.connection_errors import not_responding, strip_bookie_prefix
+from bkctl.runtime.connection_errors import not_responding
+from bkctl.runtime.text import strip_bookie_prefix
 from bkctl.types import BookieId
 
 if TYPE_CHECKING:

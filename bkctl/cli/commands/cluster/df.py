@@ -16,8 +16,8 @@ from bkctl.cli.standard_input import InputFile
 from bkctl.cli.traits import Traits
 from bkctl.errors import BadInputError, BookieHandleNotAvailableError, MetadataUnreachableError
 from bkctl.formats.disk_parts import DEFAULT_THRESHOLD_RATIO
-from bkctl.runtime.connection_errors import TIMEOUT_REASON, describe_unresponsive
-from bkctl.runtime.text import count_of, format_bytes, format_percent
+from bkctl.runtime.connection_errors import describe_unresponsive
+from bkctl.runtime.text import TIMEOUT_REASON, count_of, format_bytes, format_percent
 
 if TYPE_CHECKING:
     from bkctl.monitoring.snapshot import Bookie, Snapshot

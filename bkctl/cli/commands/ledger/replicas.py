@@ -17,8 +17,8 @@ from bkctl.cli.render import Column, Row, emit, screen_limit
 from bkctl.cli.rows.options import has_row_options
 from bkctl.errors import BadInputError, NoSuchEntryError, ReadError
 from bkctl.formats.loss_record import LossRecord
-from bkctl.runtime.connection_errors import describe_unresponsive, strip_bookie_prefix
-from bkctl.runtime.text import format_range
+from bkctl.runtime.connection_errors import describe_unresponsive
+from bkctl.runtime.text import format_range, strip_bookie_prefix
 
 if TYPE_CHECKING:
     from bkctl.inspection.facts import Replica, ReplicaSurvey
