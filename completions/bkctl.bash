@@ -267,7 +267,7 @@ _bkctl_node() { # PATH: sets verbs, options (NAME=VALUES where they take one) an
     ' man') options='--to=@directories -h --help' places='-...' ;;
     ' version') options='--no-headers --query= -h --help' ;;
     esac
-    options+=' -o=table|wide|json|jsonl|yaml|csv|name --output=table|wide|json|jsonl|yaml|csv|name --columns= --sort= --filter= --limit= -C=@contexts --context=@contexts -u= --metadata-uri= -c=@files --conf=@files --timeout= -y --yes --no-input --read-only --read-migrated -q --quiet -v --verbose --color=auto|always|never'
+    options+=' -o=table|wide|json|jsonl|yaml|csv|name --output=table|wide|json|jsonl|yaml|csv|name --columns= --sort= --filter= --limit= -C=@contexts --context=@contexts -u= --metadata-uri= -c=@files --conf=@files --proxy-url= --timeout= -y --yes --no-input --read-only --read-migrated -q --quiet -v --verbose --color=auto|always|never'
 }
 
 _bkctl_takes() { # OPTION: does it take a value? sets values

@@ -10,7 +10,7 @@ function __bkctl_at # PATH...: does the command line, up to the cursor, name thi
             continue
         end
         switch $word
-            case -o --output --columns --sort --filter --limit -C --context -u --metadata-uri -c --conf --timeout --color -conf -localbookie -ledgeridformat -entryformat --java-log
+            case -o --output --columns --sort --filter --limit -C --context -u --metadata-uri -c --conf --proxy-url --timeout --color -conf -localbookie -ledgeridformat -entryformat --java-log
                 set value 1
             case '-*'
             case '*'
@@ -72,6 +72,7 @@ complete -c bkctl -l limit -x -d 'Show at most this many rows.'
 complete -c bkctl -s C -l context -x -k -a '(__bkctl_values contexts)' -d 'The named cluster to use. Default: BKCTL_CONTEXT.'
 complete -c bkctl -s u -l metadata-uri -x -d 'The cluster\'s metadata store: sqlite:///abs/path.db or zk://h1:2181;h2:2181/ledgers. Default: BKCTL_METADATA_URI.'
 complete -c bkctl -s c -l conf -r -F -d 'Use the cluster and the credentials of this bk_server.conf.'
+complete -c bkctl -l proxy-url -x -d 'Connect through this proxy: socks5://HOST:PORT, or none. Default: that of the context, or BKCTL_PROXY_URL.'
 complete -c bkctl -l timeout -x -d 'Fail with exit code 124 after this time, such as 30s or 10m.'
 complete -c bkctl -s y -l yes -d 'Confirm risky changes without a prompt.'
 complete -c bkctl -l no-input -d 'Never prompt; fail with exit code 4 instead.'
