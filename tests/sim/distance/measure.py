@@ -40,7 +40,7 @@ def faults(budget, small, large):
             return
     if max(small.trips, large.trips) > budget.trips:
         yield f"its budget is {budget.trips} round trips"
-    if large.trips - small.trips > GROWTH_MAX and not budget.sequential:
+    if large.trips - small.trips > GROWTH_MAX:
         yield "its round trips grow with the number of items"
     if large.sessions > 1:
         yield f"it opens {large.sessions} sessions"
