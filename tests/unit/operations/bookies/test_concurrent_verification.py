@@ -14,7 +14,7 @@ from tests.support.polling import eventually_async
 from tests.unit.cli.inspection_helpers import flip
 from tests.unit.cli.small_cluster import SmallCluster, small_cluster
 
-LEDGERS = list(range(1, 41))
+LEDGERS = list(range(1, 73))
 
 
 @pytest.fixture(scope="module")
@@ -58,12 +58,12 @@ async def test_later_ledgers_are_read_ahead_and_reported_in_order(
         )
 
         async def window_is_read() -> bool:
-            return len(reads.read) >= 31
+            return len(reads.read) >= 63
 
         await eventually_async(window_is_read, "the ledgers behind the first one are read")
-        assert (reads.read, events) == (set(range(2, 33)), [])
+        assert (reads.read, events) == (set(range(2, 65)), [])
         reads.released.set()
-        assert (await running).states == {"bad": 2, "ok": 38}
+        assert (await running).states == {"bad": 2, "ok": 70}
     assert events == [("bad", 1), ("done", 1), ("bad", 2), *(("done", each) for each in LEDGERS[1:])]
 
 
