@@ -212,9 +212,9 @@ class _BorrowedTree(WrappedTree):
 
     async def watch_descendants(self, path: str, watcher: Watcher) -> bool:
         async def watch(path: str, relay: Watcher | None) -> bool:
-            return relay is not None and await self._tree.watch_descendants(path, relay)
+            return relay is not None and await self._open_tree.watch_descendants(path, relay)
 
-        return await self._watches.read(watch, path, None if self._closed else watcher)
+        return await self._watches.read(watch, path, watcher)
 
     async def create(
         self,

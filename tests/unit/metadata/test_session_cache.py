@@ -119,3 +119,13 @@ async def test_a_forgotten_user_can_finish_after_the_cache_is_closed() -> None:
     await tree.create("/a")
     await tree.close()
     assert users.made[0].session_state is SessionState.LOST
+
+
+async def test_a_borrowed_session_passes_on_a_watch_of_descendants() -> None:
+    class NotifyingTree(MemoryTree):
+        async def watch_descendants(self, path, watcher):
+            return True
+
+    tree = SessionCache().borrow("oxia", NotifyingTree)
+    await tree.open()
+    assert await tree.watch_descendants("/markers", lambda _event: None)
