@@ -221,6 +221,7 @@ class _ArchiveImport:
         self._running: dict[LedgerFeed, asyncio.Event] = {}  # each event is set at the end of its import
         self._unreachable: BkctlError | None = None
         self._is_probing = False
+        self._last_begun: asyncio.Event | None = None
 
     async def run(self, first: LedgerFeed, others: AsyncIterator[LedgerFeed]) -> LedgerImportResult:
         await self._import(first)  # alone, because all others would race to create the same parent nodes
@@ -234,7 +235,8 @@ class _ArchiveImport:
         return ITEMS_AT_ONCE if sum(feed.read_bytes for feed in self._running) < _BYTES_AT_ONCE else 2
 
     async def _import(self, feed: LedgerFeed) -> None:
-        ledger_id, target = feed.source.ledger_id, _LedgerImport(self._shared, feed.source)
+        ledger_id, target = feed.source.ledger_id, _LedgerImport(self._shared, feed.source, self._last_begun)
+        self._last_begun = target.begun
         target.error = self._unreachable
         duplicates = [end for other, end in self._running.items() if other.source.ledger_id == ledger_id]
         self._running[feed] = asyncio.Event()
@@ -244,6 +246,7 @@ class _ArchiveImport:
             async with supervised(feed.read):
                 async for found, payloads in feed.steps():
                     await target.take(payloads, is_last=found.complete)
+                    target.begun.set()
                     entries = count_of(found.next_entry_id, "entry")
                     self._update(len(self._outcomes), f"ledger {ledger_id}: {entries}")
                 await feed.is_read.wait()
@@ -251,6 +254,7 @@ class _ArchiveImport:
             await target.abandon()
             raise
         finally:
+            target.begun.set()
             self._running.pop(feed).set()
         self._outcomes[feed.number] = target.outcome()
         if isinstance(target.error, NotEnoughBookiesError) and not (self._is_probing or self._unreachable):
@@ -268,7 +272,9 @@ class _ArchiveImport:
 class _LedgerImport:
     """Imports one ledger. After an `error`, its remaining entries are skipped."""
 
-    def __init__(self, shared: _Shared, source: ArchivedLedger) -> None:
+    def __init__(self, shared: _Shared, source: ArchivedLedger, turn: asyncio.Event | None = None) -> None:
+        self.begun = asyncio.Event()
+        self._turn = turn  # the `begun` of the previous ledger
         self._shared = shared
         self._client = shared.client
         self._source = source
@@ -442,6 +448,9 @@ class _LedgerImport:
                 f"the cluster has fewer than {metadata.ensemble_size} bookies, so the ensemble size of"
                 f" {name} is {sizes.ensemble_size}",
             )
+        if ledger_id is None and self._turn is not None:  # new ids are requested in the archive's order
+            await self._turn.wait()
+        self.begun.set()
         return await self._client.create_ledger(
             ensemble_size=sizes.ensemble_size,
             write_quorum_size=sizes.write_quorum_size,

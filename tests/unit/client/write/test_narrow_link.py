@@ -8,6 +8,7 @@ from itertools import product
 
 import pytest
 
+from bkctl.client.replication import RequestedReplication
 from bkctl.errors import (
     BookiesUnreachableError,
     ClientClosedError,
@@ -275,6 +276,7 @@ async def test_an_interrupted_close_ends_once_its_progress_stops():
 
 
 @pytest.mark.parametrize("fault", ["down", "silent"])
+@pytest.mark.system
 async def test_adds_outlast_a_stall_but_a_close_does_not(fault, caplog):
     async with (cluster := DistantCluster(9, 100, 20)).client() as client:
         writer = await client.create_ledger(**sizes())
@@ -321,3 +323,16 @@ async def test_small_ledgers_are_imported_concurrently_and_only_once():
         assert [each.state for each in result.ledgers] == ["imported"] * 30 + ["there already"]
         assert [each.source_ledger_id for each in result.ledgers] == [*range(30), 29]
         assert now_s() < 10 * 0.2
+
+
+async def test_new_ids_follow_the_archive_although_earlier_ledgers_are_delayed(monkeypatch):
+    choose, delays_s = RequestedReplication.choose, [1, 2, 3, 4, 5]
+
+    async def choose_late(*arguments):
+        await asyncio.sleep(delays_s.pop())
+        return await choose(*arguments)
+
+    monkeypatch.setattr(RequestedReplication, "choose", choose_late)
+    async with DistantCluster(3, 1000, 200).client() as client:
+        result = await import_ledgers(client, archive_of(range(5), 1), (3, 3, 2), None, new_ids=True)
+    assert [each.ledger_id for each in result.ledgers] == list(range(5))
