@@ -25,5 +25,6 @@ def test_no_bookie_is_blamed_for_the_store(
 
     asyncio.run(register())
     monkeypatch.setattr(RegistrationClient, "service_info", away)
+    monkeypatch.setattr(RegistrationClient, "service_infos", away)
     result = bkctl("bookie", command, "-u", uri, "-o", "json")
     assert (result.code, result.out) == (6, "")

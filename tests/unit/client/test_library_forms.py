@@ -72,7 +72,8 @@ def blocking_result(original) -> object:
         return get_args(inspect.signature(original, eval_str=True).return_annotation)[0]
     if get_origin(result) is AsyncGenerator:
         return Iterator[get_args(result)[0]]
-    return BLOCKING_FORM.get(result, result)
+    by_name = {cls.__name__: blocking for cls, blocking in BLOCKING_FORM.items()}  # for lazy imports
+    return (BLOCKING_FORM | by_name).get(result, result)
 
 
 def descendants(cls: type) -> set[type]:

@@ -98,6 +98,7 @@ async def test_a_nearby_store_gets_one_batch_at_a_time() -> None:
 
 @pytest.mark.parametrize("scans", [1, 3])
 @pytest.mark.parametrize("rtt_s", [0.002, 0.05, 0.2])
+@pytest.mark.system
 async def test_scans_yield_while_the_store_is_slow(rtt_s: float, scans: int) -> None:
     tree = await distant(rtt_s)
 

@@ -2,6 +2,7 @@
 
 import asyncio
 from contextlib import suppress
+from types import SimpleNamespace
 from unittest.mock import Mock
 
 import pytest
@@ -59,8 +60,9 @@ async def ack_quorum():
 
 
 async def monitoring():
-    cache = ReadingCache(clock=lambda: 0, timeout_ms=LIMIT_MS, at_once=1)
-    cache.request("key", never)
+    silent = SimpleNamespace(round_trip_s=0, responded_s=float("-inf"))
+    cache = ReadingCache(silent, clock=lambda: 0, timeout_ms=LIMIT_MS, at_once=1)
+    cache.read_store("key", never)
     await cache.wait_for_reads(2 * LIMIT_MS)
     assert cache.get("key").error
 
