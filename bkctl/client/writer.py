@@ -22,6 +22,7 @@ import logging
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
+from operator import countOf
 from types import TracebackType
 from typing import Any, Self
 
@@ -283,12 +284,12 @@ class LedgerWriter:
             payloads = payload_list(payloads)  # a generator can be consumed only once
         if not payloads:
             raise IncorrectParameterError("no payload to add")
-        if set(map(type, payloads)) != {bytes}:
+        if countOf(map(type, payloads), bytes) < len(payloads):
             payloads = list(map(payload_bytes, payloads))
-        sizes = list(map(len, payloads))
-        if max(sizes) > self._payload_bytes_max:
-            raise self._too_large(max(sizes))
-        return self._enqueue(payloads, sum(sizes), single=False)
+        size = sum(map(len, payloads))
+        if size > self._payload_bytes_max and (largest := max(map(len, payloads))) > self._payload_bytes_max:
+            raise self._too_large(largest)
+        return self._enqueue(payloads, size, single=False)
 
     async def add(self, payload: Payload) -> EntryId:
         """Add an entry and wait until an ack quorum has stored it.
@@ -308,12 +309,13 @@ class LedgerWriter:
             NotEnoughBookiesError: Failed bookies could not be replaced, and no ack quorum is left.
             BkctlError: The add failed for another reason, which also ends the writer.
         """
-        await self.wait_writable()
+        if not self._appends.has_capacity():
+            await self.wait_writable()
         return await self.append(payload)
 
     def _enqueue(self, payloads: Sequence[Payload], size: int, *, single: bool) -> Outcome:
         appends = self._appends
-        if self._adds.state not in ACCEPTING_ADDS or not self._flow_control.has_capacity:
+        if not appends.has_capacity():
             self._require_capacity()
         if single and size > self._payload_bytes_max:
             raise self._too_large(size)

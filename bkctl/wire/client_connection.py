@@ -16,6 +16,7 @@ Source: upstream PerChannelBookieClient.
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
+from functools import partial
 from struct import Struct
 
 from bkctl.errors import BookKeeperError, ReadError, WriteError
@@ -44,6 +45,8 @@ _GOOD_READ = RESPONSE.pack(0, READ_HEADER, 0, 0, 0)[LENGTH_BYTES:12]  # the same
 _V3 = bytes([V3_FIRST_BYTE])
 _READ_REQUEST_LENGTH = READ_REQUEST.size - LENGTH_BYTES
 _IDS = Struct(">qq")
+# The constructor of a named tuple is a Python function, which takes twice as long.
+_adds_stored: Callable[[tuple[int, int, int]], AddsStored] = partial(tuple.__new__, AddsStored)
 
 _Waiting = dict[bytes, tuple[int, ...]]
 """The requests that wait for each entry, oldest first. The key is the packed ledger id and entry id."""
@@ -172,7 +175,8 @@ class ClientConnectionV2:
         Raises:
             CorruptDataError: The bytes are not v2 responses. The connection must be closed.
         """
-        self._track_sole_read()
+        if self.sole_read is not None:
+            self._track_sole_read()
         events: list[Event] = []
         buffer = self._cutter.gather(chunk)
         start = 0
@@ -180,16 +184,18 @@ class ClientConnectionV2:
             if buffer.startswith(_GOOD_ADD, start):
                 runs, start = stored_runs(buffer, start)
                 if runs:
-                    events.append(AddsStored(*runs[0]) if len(runs) == 1 else AddRunsStored(runs))
+                    events.append(_adds_stored(runs[0]) if len(runs) == 1 else AddRunsStored(runs))
             elif buffer.startswith(_GOOD_READ, start + LENGTH_BYTES):
                 limit = self._cutter.body_bytes_max
                 start = read_responses(self._waiting, self._arrived, buffer, start, limit)
+            if start == len(buffer):
+                break
             end = self._cutter.frame_end(buffer, start)
             if not end:
+                self._cutter.keep(buffer, start)
                 break
             self._take_frame(events, buffer, start, end)
             start = end
-        self._cutter.keep(buffer, start)
         if self._arrived:
             self._deliver_reads(events)
         return events

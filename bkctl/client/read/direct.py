@@ -16,7 +16,6 @@ from bkctl.types import INVALID_ENTRY_ID, BookieIndex, EntryId, LedgerMetadata
 # This many sequential reads go to the same bookie, so that it detects the sequential access and its CPU
 # caches stay warm.
 _READS_PER_BOOKIE = 32
-_NO_IDS = range(0)
 
 
 class DirectRead:
@@ -96,10 +95,10 @@ class DirectReader:
         self._lac = INVALID_ENTRY_ID  # the highest LAC seen so far
         self._current = DirectRead(self)
         self._timer: asyncio.TimerHandle | None = None
-        # The chosen bookies serve `_left` more reads within `_ids`, unless the metadata changes or a bookie
-        # fails.
+        # The chosen bookies serve `_left` more reads within their segment, unless the metadata changes or a
+        # bookie fails.
         self._left = 0
-        self._ids = _NO_IDS
+        self._first_id = self._end_id = 0
         self._before = metadata
         self._failures = -1
         self._targets: list[tuple[BookieIndex, BookieChannel]] = []  # indexed by entry id modulo its length
@@ -126,7 +125,7 @@ class DirectReader:
             return False
         if (
             not self._left
-            or entry_id not in self._ids
+            or not self._first_id <= entry_id < self._end_id
             or self._before is not self.metadata
             or self._failures != self._chooser.failures
         ):
@@ -151,7 +150,7 @@ class DirectReader:
         segments = self._before.segments
         segment = self._before.segment_at(entry_id)
         later = [other.first_entry_id for other in segments if other.first_entry_id > segment.first_entry_id]
-        self._ids = range(segment.first_entry_id, min(later, default=1 << 63))
+        self._first_id, self._end_id = segment.first_entry_id, min(later, default=1 << 63)
         self._left, self._rotation = _READS_PER_BOOKIE, self._rotation + 1
         avoid, near = (
             self._segments.quarantined(segment.ensemble),

@@ -79,24 +79,22 @@ class ReadDispatcher:
         """Start a read, and return a future for the entry."""
         future: asyncio.Future[Entry]
         if not self._wanted:
-            if self._sequential and self._read_directly(entry_id, future := self._loop.create_future()):
-                return future
+            if self._sequential and not self._coalesced.unanswered:
+                future = self._loop.create_future()
+                if self._direct.begin(entry_id, future):
+                    return future
             self._loop.call_soon(self._dispatch)
         future = new_outcome(self._loop)
         self._wanted.setdefault(entry_id, []).append(future)
         return future
 
-    def _read_directly(self, entry_id: EntryId, future: asyncio.Future[Entry]) -> bool:
-        """Send the read on the direct path. Return False, without any effect, if that is not possible."""
-        return not self._coalesced.unanswered and not self._parallel and self._direct.begin(entry_id, future)
-
     def _dispatch(self) -> None:
         wanted, self._wanted = self._wanted, {}
         self._sequential = False
         try:
-            if len(wanted) == 1:
+            if len(wanted) == 1 and not self._coalesced.unanswered and not self._parallel:
                 ((entry_id, waiters),) = wanted.items()
-                self._sequential = len(waiters) == 1 and self._read_directly(entry_id, waiters[0])
+                self._sequential = len(waiters) == 1 and self._direct.begin(entry_id, waiters[0])
             if not self._sequential:
                 self._coalesced.begin(wanted)
         except Exception as error:  # the client is closed, or an internal error occurred

@@ -70,7 +70,7 @@ class AddPacer:
             frames, last, submitted_s = held[0]
             piece, start = Piece(), self._offset
             if last is None:
-                end, piece.frame_bytes_max, ledger_id, entry_id = cut_adds(frames, start, piece_bytes)
+                end, piece.frame_bytes_max, ledger_id, entry_id = self._cut(frames, start, piece_bytes)
             else:
                 end = piece.frame_bytes_max = len(frames)
                 ledger_id, entry_id = last
@@ -92,6 +92,15 @@ class AddPacer:
             self._send(frames[start:end])
         if held and self._timer is None:
             self._timer = self._loop.call_later(_STALL_S, self._check_stall)
+
+    def _cut(self, frames: Frames, start: int, piece_bytes: int) -> tuple[int, int, int, int]:
+        """Return the result of `cut_adds`. A block that fits is scanned once for all of its bookies."""
+        if start or len(frames) > piece_bytes:
+            return cut_adds(frames, start, piece_bytes)
+        link = self._link
+        if link.last_cut is None or link.last_cut[0] is not frames:
+            link.last_cut = frames, cut_adds(frames, 0, piece_bytes)
+        return link.last_cut[1]
 
     def _record_hold(self, submitted_s: float, now_s: float) -> None:
         if self._history and submitted_s < self._history[-1][0] + _HISTORY_STEP_S:
@@ -126,8 +135,10 @@ class AddPacer:
         progress, by_ledger = self._progress, self._awaited
         progress.moved_s = now_s = self._loop.time()
         progress.reached_s = self._pieces[0].sent_s
-        if len(runs) > 1 and len(by_ledger) == 1 and (low := min(runs))[0] == (high := max(runs))[0]:
-            runs = [(low[0], low[1], high[2])]  # a striped ledger has a run for every few entries
+        if len(runs) > 1 and len(by_ledger) == 1:  # a striped ledger has a run for every few entries
+            ordered = sorted(runs)  # faster than `min` and `max`, because they are usually in order
+            if (low := ordered[0])[0] == (high := ordered[-1])[0]:
+                runs = [(low[0], low[1], high[2])]
         for ledger_id, first, last in runs:
             if ledger_id in by_ledger:
                 awaited = by_ledger[ledger_id]
@@ -159,6 +170,7 @@ class AddPacer:
                     del self._awaited[piece.ledger_id]
         if not pieces:
             self._link.senders -= 1
+            self._link.last_cut = None
         progress.reached_s, progress.stored_s, progress.latency_s = last.sent_s, now_s, latency_s
         self._untracked_bytes, self._untracked_until_s = _UNTRACKED_BYTES, last.sent_s + SIMULTANEOUS_S
         if self._window.least_latency_s < _NEARBY_S:
@@ -187,6 +199,7 @@ class AddPacer:
         if self._timer is not None:
             self._timer.cancel()
         self._link.senders -= bool(self._pieces)
+        self._link.last_cut = None
         while self._pieces:
             self._window.cancel(self._pieces.pop().ticket)
         self._held.clear()

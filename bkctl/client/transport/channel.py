@@ -179,7 +179,7 @@ class BookieChannel:
 
     def send_adds_of(self, ledger_ids: Iterable[int], frames: bytes | bytearray) -> None:
         """Send add frames that belong to several ledgers; see `send_adds`."""
-        connection = self._open_v2()
+        connection = self._v2 or self._open_v2()
         connection.add_ledger_ids.update(ledger_ids)
         connection.send(frames)
 
@@ -298,13 +298,14 @@ class BookieChannel:
         Raises:
             ClientClosedError: The channel is closed.
         """
-        drops, missing = self._drops, set(entry_ids)
+        drops = self._drops
+        delivered: list[int] = []
 
         def on_response(response: Any) -> None:
             if isinstance(response, list):
-                missing.difference_update(map(itemgetter(0), response))
+                delivered.extend(map(itemgetter(0), response))
             elif self._should_resend(response, drops):
-                self._send_reads(ledger_id, sorted(missing), callback, in_parts=True)
+                self._send_reads(ledger_id, sorted({*entry_ids} - {*delivered}), callback, in_parts=True)
                 return
             callback(response)
 
@@ -485,15 +486,19 @@ class BookieChannel:
         )
 
     def _on_add_response(self, event: AddsStored | AddRunsStored | AddRejected) -> None:
-        if isinstance(event, AddRejected):
+        if isinstance(event, AddsStored):
+            runs: Sequence[tuple[int, int, int]] = [event]
+        elif isinstance(event, AddRunsStored):
+            runs = event.runs
+        else:
             if (sink := self._sinks.get(event.ledger_id)) is not None:
                 sink.add_failed(self.bookie_id, event.entry_id, event.error)
             return
         bookie_id = self.bookie_id
-        runs = event.runs if isinstance(event, AddRunsStored) else [event]
         acked, rest = note_stored(self._writers, bookie_id, runs)
-        for appends in settle_appends(self._appends, acked):
-            appends.steps.wake_waiters()
+        if acked:
+            for appends in settle_appends(self._appends, acked):
+                appends.steps.wake_waiters()
         for ledger_id, first_entry_id, last_entry_id in rest:
             if (sink := self._sinks.get(ledger_id)) is not None:
                 sink.adds_stored(bookie_id, first_entry_id, last_entry_id)

@@ -60,6 +60,15 @@ class BookieConnection(asyncio.Protocol, Generic[M]):
     `close`. For `silence_ms`, see `SilenceTimer`.
     """
 
+    # Without slots, CPython accesses all attributes and methods more slowly from 30 attributes on.
+    __slots__ = (
+        "__weakref__", "_closed", "_connect_timeout_ms", "_connected_s", "_connecting", "_credentials",
+        "_link", "_locate", "_loop", "_lost", "_on_add", "_on_lost", "_opened", "_pacer", "_peer",
+        "_progress", "_received_bytes", "_silence", "_silence_ms", "_started_s", "_take", "_timer",
+        "_transport", "_unsent", "_unsent_bytes", "_usable_s", "_waiting", "add_ledger_ids", "connected",
+        "has_responded", "machine", "send", "was_dropped",
+    )  # fmt: skip
+
     def __init__(
         self,
         machine: M,
@@ -96,6 +105,7 @@ class BookieConnection(asyncio.Protocol, Generic[M]):
         self._link, self._progress = link or SharedLink(), Progress()
         self._link.connections.append(self._progress)
         self._pacer = AddPacer(self._link, self._progress, self._send_piece)
+        self.send = self._pacer.submit  # queues add frames, which the caller must not modify afterwards
         self._received_bytes = 0  # since they last counted as progress
         self._started_s = self._connected_s = self._loop.time()
         self._usable_s = -inf  # the end of a handshake that had to share a saturated link
@@ -137,21 +147,18 @@ class BookieConnection(asyncio.Protocol, Generic[M]):
         is_outpaced = self.connected and self._link.is_outpaced(self._progress, now_s)
         return not is_outpaced and self.is_response_delayed(sent_s, timeout_s)
 
-    def send(self, data: bytes | bytearray, last: tuple[int, int] | None = None) -> None:
-        """Queue add frames, as `AddPacer.submit` does. The caller must not modify them afterwards."""
-        self._pacer.submit(data, last)
-
     def _send_piece(self, data: bytes | bytearray) -> None:
         self._silence.expect()
         self._queue(data)
 
     def _queue(self, data: bytes | bytearray) -> None:
-        if not self._unsent and self._transport is not None:
-            self._loop.call_soon(self.flush)
+        is_first = not self._unsent
         self._unsent.append(data)
         self._unsent_bytes += len(data)
         if self._unsent_bytes >= _FLUSH_BYTES:
             self.flush()
+        elif is_first and self._transport is not None:
+            self._loop.call_soon(self.flush)
 
     def send_request(
         self, request_id: int, frames: bytes, timeout_ms: int, callback: Callable[[Any], None]
@@ -257,12 +264,10 @@ class BookieConnection(asyncio.Protocol, Generic[M]):
 
     def data_received(self, data: bytes) -> None:
         self._silence.left_ms = inf
-        self._received_bytes += len(data)
-        if self._received_bytes >= PROGRESS_BYTES:
+        self._received_bytes = received_bytes = self._received_bytes + len(data)
+        if received_bytes >= PROGRESS_BYTES:
             self._progress.moved_s = now_s = self._loop.time()
-            self._link.downlink.record_bytes(
-                self._peer, self._received_bytes, self._progress.reached_s, now_s
-            )
+            self._link.downlink.record_bytes(self._peer, received_bytes, self._progress.reached_s, now_s)
             self._received_bytes = 0
         if not self.has_responded:
             self._link.downlink.record_round_trip(self._loop.time() - self._connected_s)
@@ -287,6 +292,9 @@ class BookieConnection(asyncio.Protocol, Generic[M]):
         if events:  # not for the late responses of a handshake, which even the oldest bookies send
             self.has_responded = True
         for event in events:
+            if type(event) is AddsStored and not self._progress.pieces:  # the most frequent case
+                self._on_add(event)
+                continue
             if isinstance(event, Response):
                 waiting = self._waiting.pop(event.request_id, None)
             elif isinstance(event, PartialResponse):

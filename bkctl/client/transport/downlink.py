@@ -11,6 +11,7 @@ from math import inf
 SLOW_FACTOR = 4  # a bookie is much slower than another if it takes this many times as long
 _INTERVAL_S = 0.25
 _RECENT_S = 0.75
+_INTERVALS = round(_RECENT_S / _INTERVAL_S) + 1
 _CAPACITY_BYTES_PER_S = 1e6  # assumed until the link has shown its own
 _ROUND_TRIP_S_MAX = 1.0
 
@@ -25,7 +26,7 @@ class Downlink:
     def __init__(self) -> None:
         self.round_trip_s = 0.0
         self._capacity_bytes_per_s = _CAPACITY_BYTES_PER_S
-        self._intervals: deque[tuple[float, Counter[str]]] = deque(maxlen=round(_RECENT_S / _INTERVAL_S) + 1)
+        self._intervals: deque[tuple[float, dict[str, int]]] = deque(maxlen=_INTERVALS)
         self._interval_end_s = -inf
         self._interval_bytes = 0
         self._reached_s: dict[str, float] = {}
@@ -38,11 +39,13 @@ class Downlink:
     def record_bytes(self, bookie_id: str, count: int, reached_s: float, now_s: float) -> None:
         """Record data from a bookie whose last response was to a request from `reached_s`."""
         if now_s >= self._interval_end_s:
-            self._intervals.append((now_s, Counter()))
+            self._intervals.append((now_s, {}))
             self._interval_end_s, self._interval_bytes = now_s + _INTERVAL_S, 0
-        self._intervals[-1][1][bookie_id] += count
+        counts = self._intervals[-1][1]
+        counts[bookie_id] = counts.get(bookie_id, 0) + count
         self._interval_bytes += count
-        self._capacity_bytes_per_s = max(self._capacity_bytes_per_s, self._interval_bytes / _INTERVAL_S)
+        if (bytes_per_s := self._interval_bytes / _INTERVAL_S) > self._capacity_bytes_per_s:
+            self._capacity_bytes_per_s = bytes_per_s
         self._reached_s[bookie_id] = reached_s
 
     def is_bottleneck(self, bookie_id: str, sent_s: float, now_s: float) -> bool:
@@ -53,7 +56,7 @@ class Downlink:
             return False
         if (measured_s := now_s - recent[0][0]) < _INTERVAL_S:  # the link was idle until a moment ago
             return True
-        received = sum((counts for _, counts in recent), Counter[str]())
+        received = sum((Counter(counts) for _, counts in recent), Counter[str]())
         bytes_per_s = received.total() / measured_s
         if SLOW_FACTOR * bytes_per_s < self._capacity_bytes_per_s:
             # The other replica restores the estimate, unless the link itself has become slower.

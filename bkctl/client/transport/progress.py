@@ -78,6 +78,7 @@ class SharedLink:
         downlink: The measurements of the responses.
         connections: The open connections.
         senders: The number of connections that have adds in flight. Each gets an equal share of the window.
+        last_cut: The block in flight that was last sent as one piece, and its result of `cut_adds`.
     """
 
     def __init__(self) -> None:
@@ -86,6 +87,7 @@ class SharedLink:
         )
         self.connections: list[Progress] = []
         self.senders = 0
+        self.last_cut: tuple[bytes | bytearray, tuple[int, int, int, int]] | None = None
         self.downlink = Downlink()
 
     @property

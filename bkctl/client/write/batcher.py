@@ -114,6 +114,7 @@ class AddBatcher:
             for each in appends:
                 each.steps.send_failed(error)
             return
-        if any(channel.outstanding_bytes > self._lagging_bytes_max for channel in channels):
-            for each in appends:
-                each.lagging = True
+        for channel in channels:
+            if channel.outstanding_bytes > self._lagging_bytes_max:
+                for each in appends:
+                    each.lagging = True
