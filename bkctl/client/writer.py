@@ -54,6 +54,7 @@ from bkctl.errors import (
     WriterFencedError,
 )
 from bkctl.formats.entry import Digester
+from bkctl.metadata.api import MetadataTree
 from bkctl.metadata.ledgers import LedgerManager
 from bkctl.quorum.actions import (
     Acked,
@@ -101,6 +102,7 @@ class LedgerWriter:
     """
 
     _advanced = False  # whether the caller chooses the entry ids
+    _publishes_at_end = True  # whether readers need the LAC if the ledger stays open
 
     def __init__(
         self,
@@ -201,9 +203,9 @@ class LedgerWriter:
     def _is_progressing(self) -> bool:
         return self._monitor.stalls.is_progressing()
 
-    def _end_if_stalled(self) -> None:
-        """Fail the adds if ensemble changes keep leading to no acknowledgement; see `write.stalls`."""
-        self._monitor.stalls.is_limited = True
+    def _end_if_stalled(self, store: MetadataTree | None = None) -> None:
+        """Fail the adds if they make no progress; see `StallMonitor.limit`."""
+        self._monitor.stalls.limit(store)
 
     @property
     def metadata(self) -> LedgerMetadata:
@@ -718,7 +720,7 @@ class LedgerWriter:
         self._client = None
         # The LAC must not reach another ledger that has reused the id.
         timeout_s = self._settings.add_timeout_ms / 1000 * _LOOKUP_SHARE
-        if not self._is_visible and await self._actions.may_be_unclosed(timeout_s):
+        if self._publishes_at_end and not self._is_visible and await self._actions.may_be_unclosed(timeout_s):
             await self._publish()
 
     def _abandon(self) -> None:

@@ -64,11 +64,11 @@ class RetryPolicy:
                 ) from None
             except BkctlError:  # any other error is a response from the store
                 self._exclude_stalls(limit)
-                self._tree.outage.record_response(sent_s)
+                self._record_response(sent_s)
                 raise
             else:
                 self._exclude_stalls(limit)
-                self._tree.outage.record_response(sent_s)
+                self._record_response(sent_s)
                 return result
 
     async def wait(self, error: BkctlError) -> None:
@@ -91,6 +91,11 @@ class RetryPolicy:
         except TimeoutError:
             raise error from None
         self._exclude_stalls(limit)
+
+    def _record_response(self, sent_s: float) -> None:
+        # Without a connection, the result came from a cache or had arrived before the loss.
+        if self._tree.session_state is SessionState.CONNECTED:
+            self._tree.outage.record_response(sent_s)
 
     def _exclude_stalls(self, limit: running_time.Timeout) -> None:
         """Postpone the deadline by the stalls of this process that `limit` has observed."""

@@ -141,6 +141,8 @@ def _unreachable_bookie(problem: Problem, snapshot: Snapshot) -> str | None:
 
 
 def _no_reachable_bookie(_problem: Problem, snapshot: Snapshot) -> str | None:
+    if snapshot.membership.error is not None:
+        return "bkctl cluster info"
     faults = {bookie.space.fault for bookie in snapshot.bookies if bookie.condition != "lost"}
     return "bkctl health --timeout 120" if faults == {ConnectionFault.TIMEOUT} else None
 

@@ -64,6 +64,10 @@ EXPIRY_GRACE_MS = 60_000  # time for autorecovery to remove an expired maintenan
 MARKER_WAIT_MS = 3_600_000  # how long an under-replicated ledger may wait while all workers are idle
 
 NOT_RUNNING = "autorecovery is not running, so the ledgers of a lost bookie are not re-replicated"
+_NOTHING_RESPONDS = (
+    "neither the metadata store nor any bookie responds, so their state is unknown;"
+    " check this machine's network, tunnel or proxy first"
+)
 
 _RANKS = {Severity.ERROR: 0, Severity.WARNING: 1, Severity.INFO: 2}
 
@@ -165,8 +169,6 @@ def _check_store(store: StoreState) -> Iterator[Problem]:
 
 
 def _find_unreachable(snapshot: Snapshot) -> Unreachable | None:
-    if snapshot.membership.error is not None:  # outdated registrations do not show that bookies are running
-        return None
     probes = {b.bookie_id: b.space for b in snapshot.bookies if b.state is not BookieState.LOST}
     failures = {name: Failure(probe.error, probe.fault) for name, probe in probes.items() if probe.error}
     return find_unreachable(probes, failures)
@@ -181,7 +183,9 @@ def _check_metadata(snapshot: Snapshot, unreachable: Unreachable | None) -> Iter
         yield Problem("METADATA_STATE_UNKNOWN", Severity.WARNING, "", text)
     writable = snapshot.count("rw")
     if unreachable:
-        yield Problem("NO_BOOKIE_REACHABLE", Severity.ERROR, "", str(unreachable))
+        # Outdated registrations do not show that the bookies are running.
+        text = str(unreachable) if membership.error is None or unreachable.is_proxy else _NOTHING_RESPONDS
+        yield Problem("NO_BOOKIE_REACHABLE", Severity.ERROR, "", text)
         writable = sum(bookie.state is BookieState.WRITABLE for bookie in snapshot.bookies)
     if membership.value is not None and not writable:
         yield Problem("NO_WRITABLE_BOOKIE", Severity.ERROR, "", "no bookie is writable")

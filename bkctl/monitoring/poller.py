@@ -194,6 +194,8 @@ class ClusterPoller:
     def _snapshot(self, membership: Reading[Any]) -> Snapshot:
         """Build a snapshot from the cached readings. `membership` lists the bookies that were polled."""
         members: list[Member] = membership.value or []
+        if membership.error is not None and (failure := self._source.proxy_failure):
+            membership = replace(membership, error=failure)
         snapshot = Snapshot(
             taken_ms=self._clock(),
             refresh_ms=self.settings.refresh_ms,

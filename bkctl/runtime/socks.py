@@ -55,6 +55,7 @@ class SocksProxy:
         def invalid(why: str) -> BadInputError:
             return BadInputError(f"{origin} is invalid: {why}; write socks5://[USER:PASSWORD@]HOST[:PORT]")
 
+        url = url.strip()
         if not url.lower().startswith(("socks5://", "socks5h://")):
             raise invalid("only SOCKS5 proxies are supported" if "://" in url else "it has no scheme")
         try:

@@ -26,6 +26,7 @@ from bkctl.errors import (
     StreamTakenError,
 )
 from bkctl.formats.log_record import TXID_MAX
+from bkctl.metadata.api import MetadataTree
 from bkctl.runtime.tasks import cancel
 from bkctl.runtime.timestamps import now_ms
 from bkctl.streams.continuation import Continuation
@@ -81,6 +82,7 @@ class RecordSender:
         self.is_finishing = self.is_finished = False
         self._ends_stream = False
         self._ends_if_stalled = options.max_outage_ms > 0  # a stall is an outage too
+        self._limited_store: MetadataTree | None = None
         self.continuation = Continuation(self.name, options.max_outage_ms / 1000, self.stop)
         ledgers.continuation = self.continuation
         self._needs_recovery = False  # from a tolerated failure until its log segment is completed
@@ -111,11 +113,13 @@ class RecordSender:
         """Return whether a backlog of records is being stored."""
         return self._ledger is not None and self._ledger._is_progressing()
 
-    def end_if_stalled(self) -> None:
-        """Treat it as a failure if the ledger's ensemble changes keep leading to no acknowledgement."""
+    def end_if_stalled(self, store: MetadataTree | None = None) -> None:
+        """Treat it as a failure if the ledger's adds make no progress; see `StallMonitor.limit`."""
         self._ends_if_stalled = True
+        if store is not None:
+            self._limited_store = store
         if self._ledger is not None:
-            self._ledger._end_if_stalled()
+            self._ledger._end_if_stalled(self._limited_store)
 
     # -- sending -------------------------------------------------------------------------------------
 

@@ -219,6 +219,8 @@ class LoopHandler(SequentialThreadingHandler):  # type: ignore[misc] # kazoo shi
         """The unreachable servers, each with its connection error."""
         self.proxy_failure = ""
         """Why the proxy itself has failed in the last attempt."""
+        self.on_proxy_failure: Callable[[str], None] = lambda _why: None
+        """Receives each new value of `proxy_failure` on the event loop."""
         self.on_all_unusable: Callable[[], None] = lambda: None
         self.authentication_ended = asyncio.Event()
         """Set when the first authentication has succeeded, or when the client is stopped."""
@@ -268,7 +270,7 @@ class LoopHandler(SequentialThreadingHandler):  # type: ignore[misc] # kazoo shi
         except OSError as error:
             self._record_unreachable(address, error)
             raise
-        self.proxy_failure = ""
+        self._set_proxy_failure("")
         self.unreachable.pop(self._server, None)
         if self._access.context is None:
             return connection
@@ -288,9 +290,14 @@ class LoopHandler(SequentialThreadingHandler):  # type: ignore[misc] # kazoo shi
     def _record_unreachable(self, address: tuple[str, int], error: OSError) -> None:
         through = "" if self._access.proxy is None else f" through the proxy {self._access.proxy}"
         self.unreachable[self._server] = why = connection_errors.reason(error, late=f"no connection{through}")
-        self.proxy_failure = why if fault_of(error) is ConnectionFault.PROXY else ""
+        self._set_proxy_failure(why if fault_of(error) is ConnectionFault.PROXY else "")
         if isinstance(error, ProxyError) and self.granted_ms is None:  # a proxy that has worked may return
             self._give_up(address)
+
+    def _set_proxy_failure(self, why: str) -> None:
+        self.proxy_failure = why
+        if self._access.proxy is not None:
+            self.completion_queue.put(lambda: self.on_proxy_failure(why))
 
     def _begin_sasl(self, name: str, address: tuple[str, int]) -> None:
         """Prepare the first SASL message before connecting, because Kerberos may be slow. Raises OSError."""

@@ -302,6 +302,7 @@ class ZooKeeperSession(SessionTree):
         access = self._access
         handler = LoopHandler(asyncio.get_running_loop(), session_s, access)
         handler.granted_ms = self._granted_ms
+        handler.on_proxy_failure = self._outage.record_proxy_failure
         retry = KazooRetry(
             max_tries=-1, delay=0.05, backoff=2, max_jitter=0.4, max_delay=1.0, sleep_func=handler.sleep_func
         )

@@ -60,6 +60,10 @@ class ClusterSource(Protocol):
         """The round-trip time to the metadata store, which also stands for the distance to the bookies."""
 
     @property
+    def proxy_failure(self) -> str:
+        """Why the client's proxy keeps it from reconnecting to the metadata store, or an empty string."""
+
+    @property
     def responded_s(self) -> float:
         """The event loop's time of the metadata store's latest response."""
 

@@ -113,6 +113,10 @@ class LiveSource:
         return self._store.tree.pace.round_trip_s
 
     @property
+    def proxy_failure(self) -> str:
+        return self._store.tree.outage.proxy_failure
+
+    @property
     def responded_s(self) -> float:
         return self._store.tree.pace.responded_s
 

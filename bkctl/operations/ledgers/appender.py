@@ -9,6 +9,7 @@ from typing import TextIO
 
 from bkctl.client.writer import LedgerWriter
 from bkctl.errors import LedgerClosedError
+from bkctl.metadata.api import MetadataTree
 from bkctl.runtime.rate_window import RateWindow, Ticket
 from bkctl.types import INVALID_ENTRY_ID, EntryId
 
@@ -49,8 +50,9 @@ async def _wait_readable(descriptor: int) -> None:
 class EntryAppender:
     """Appends batches as fast as they are stored, and counts their entries. A stall fails the writer."""
 
-    def __init__(self, writer: LedgerWriter, ids: TextIO | None) -> None:
-        writer._end_if_stalled()
+    def __init__(self, writer: LedgerWriter, ids: TextIO | None, store: MetadataTree | None = None) -> None:
+        """With `store`, adds that wait during its outage count as a stall."""
+        writer._end_if_stalled(store)
         self._writer = writer
         self._loop = asyncio.get_running_loop()
         self._window = RateWindow(_BACKLOG_BYTES, _BACKLOG_BYTES_MIN, _BACKLOG_BYTES_MAX, queue_s=_BACKLOG_S)

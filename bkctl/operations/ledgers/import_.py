@@ -17,11 +17,13 @@ import hashlib
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import AsyncExitStack, contextmanager, nullcontext, suppress
 from dataclasses import dataclass, field, replace
+from math import inf
 from typing import TYPE_CHECKING, BinaryIO, Literal
 
 from bkctl.client.reachability import probe_bookies
 from bkctl.client.reader import FIRST_ENTRY_ID
 from bkctl.client.replication import Replication, RequestedReplication
+from bkctl.client.write.stalls import STALL_S_MIN, describe_blocked
 from bkctl.client.writer import LedgerWriter
 from bkctl.errors import (
     BkctlError,
@@ -30,6 +32,7 @@ from bkctl.errors import (
     CorruptDataError,
     LedgerFencedError,
     MetadataStoreError,
+    MetadataUnreachableError,
     MetadataVersionError,
     NoSuchLedgerOnMetadataServerError,
     NotEnoughBookiesError,
@@ -135,6 +138,7 @@ async def import_ledgers(
         stack.push_async_callback(_unlock, client, records)
         await records.lock(lambda: notify(progress, "waiting for another import of this archive"))
         shared = _Shared(client, sizes, progress, records if new_ids else None)
+        stack.callback(shared.warn_unfinished)
         result = await _ArchiveImport(shared, update).run(first, feeds)
         if new_ids and not result.errors:
             try:
@@ -195,8 +199,23 @@ class _Shared:
     sizes: QuorumSizes
     progress: ProgressCallback | None
     records: ImportProgress | None
+    appended_s: float = -inf  # when a writer last accepted entries
+    unfinished: list[LedgerId] = field(default_factory=list)  # incomplete ledgers that were not deleted
     _marked: dict[bytes, LedgerId] | None = None
     _scanning: asyncio.Lock = field(default_factory=asyncio.Lock)
+
+    async def raise_if_blocked(self) -> None:
+        """Raise once an outage of the store has stalled the import, so that not each ledger waits anew."""
+        store, loop = self.client.metadata.tree, asyncio.get_running_loop()
+        while (blocked_s := min(store.outage.lasted_s, loop.time() - self.appended_s)) < STALL_S_MIN:
+            await asyncio.sleep(max(STALL_S_MIN - blocked_s, 1))
+        raise MetadataUnreachableError(describe_blocked(store, blocked_s))
+
+    def warn_unfinished(self) -> None:
+        """Name all incomplete ledgers that remain, in one warning."""
+        if ids := ", ".join(map(str, sorted(self.unfinished))):
+            noun, whose = ("ledger", "its") if len(self.unfinished) == 1 else ("ledgers", "their")
+            warn(self.progress, f"{noun} {ids} cannot be read until {whose} import is repeated")
 
     async def find_marked(self, marker: bytes) -> LedgerId | None:
         """Return the newest ledger that an earlier import has left with a marker. Calls share a scan."""
@@ -318,9 +337,11 @@ class _LedgerImport:
         try:
             with self._suggesting_new_ids(LedgerFencedError):
                 if not payloads:
-                    await self._begin()
+                    async with supervised(self._shared.raise_if_blocked):
+                        await self._begin()
                 elif self._appender is not None:
                     await self._append(self._appender, payloads)
+                    self._shared.appended_s = asyncio.get_running_loop().time()
                 if is_last and not self._state:
                     await self._finish()
         except BkctlError as error:
@@ -345,7 +366,7 @@ class _LedgerImport:
         if self._is_creator and await discard_ledger(self._client, writer.ledger_id, self._is_partial):
             self._ledger_id = None
         else:
-            warn(self._progress, f"ledger {writer.ledger_id} cannot be read until its import is repeated")
+            self._shared.unfinished.append(writer.ledger_id)
 
     # -- existing ledgers --------------------------------------------------------------------------
 
@@ -420,7 +441,8 @@ class _LedgerImport:
                 raise
             await self._record_id()
         if self._writer is not None:
-            self._appender = EntryAppender(self._writer, None)
+            self._writer._publishes_at_end = False  # readers reject an unfinished import
+            self._appender = EntryAppender(self._writer, None, self._client.metadata.tree)
 
     async def _record_id(self) -> None:
         if self._records is not None:

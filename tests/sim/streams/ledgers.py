@@ -239,7 +239,7 @@ class SimWriter:
     def _is_progressing(self) -> bool:
         return False
 
-    def _end_if_stalled(self) -> None: ...
+    def _end_if_stalled(self, _store: object) -> None: ...
 
     async def close(self) -> None:
         while self._confirmed < self._next_id - 1 and not self._error:

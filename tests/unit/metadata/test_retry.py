@@ -37,6 +37,13 @@ async def _tree() -> MemoryTree:
     return tree
 
 
+async def test_a_result_without_a_connection_ends_no_outage(caplog: pytest.LogCaptureFixture) -> None:
+    tree = await _tree()
+    tree.suspend()
+    await RetryPolicy(tree, None).call(_fails(0))
+    assert "is back" not in caplog.text
+
+
 async def test_a_connected_store_that_is_busy_is_retried_and_logged_once(
     caplog: pytest.LogCaptureFixture,
 ) -> None:

@@ -127,6 +127,7 @@ class FakeSource:
     closed: bool = False
     round_trip_s: float = 0.0
     responded_s: float = 0.0
+    proxy_failure: str = ""
     copies: RunningCopies = field(default_factory=RunningCopies)
 
     def add_bookies(self, count: int) -> None:

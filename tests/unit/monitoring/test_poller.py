@@ -62,6 +62,22 @@ def codes(snapshot: Snapshot) -> list[tuple[str, str]]:
     return [(problem.code, problem.subject) for problem in snapshot.problems]
 
 
+def test_a_dead_proxy_is_named_and_no_bookie_is_called_down() -> None:
+    async def story(stage: Stage) -> None:
+        await stage.after()
+        stage.source.fails["members", None] = TimeoutError()
+        stage.source.proxy_failure = "the proxy has failed"
+        for number in range(3):
+            stage.source.stop(number)
+        found = await stage.after()
+        assert codes(found) == [("METADATA_UNREACHABLE", ""), ("NO_BOOKIE_REACHABLE", "")]
+        assert found.problems[0].text == "the proxy has failed"
+        assert "down" not in found.describe_bookies()
+        assert {event.kind for event in found.events} == {"metadata_unreachable", "bookies_unreachable"}
+
+    staged(story)
+
+
 def test_a_healthy_cluster_has_no_problem_and_no_event() -> None:
     async def story(stage: Stage) -> None:
         for _ in range(3):

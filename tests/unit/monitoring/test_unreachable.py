@@ -50,7 +50,11 @@ def test_problems_follow_from_registrations_and_responses(bookies: list[Bookie],
 
 
 def test_outdated_registrations_prove_nothing() -> None:
-    assert not cluster(failing(), membership=Reading(1, START_MS, "connection lost")).reaches_no_bookie
+    outdated = Reading(2, START_MS, "connection lost")
+    found = cluster(*[failing(ConnectionFault.TIMEOUT)] * 2, membership=outdated)
+    assert "their state is unknown" in found.problems[1].text
+    assert suggest_command(found.problems[1], found) == "bkctl cluster info"
+    assert not cluster(failing(), UP, membership=outdated).reaches_no_bookie
 
 
 def test_a_total_outage_alerts_although_single_bookies_are_muted() -> None:

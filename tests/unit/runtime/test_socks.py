@@ -25,6 +25,7 @@ def parse(url):
     ("url", "expected", "shown"),
     [
         ("socks5://gateway", SocksProxy("gateway", 1080), "socks5://gateway:1080"),
+        (" socks5://h:1 ", SocksProxy("h", 1), "socks5://h:1"),
         ("SOCKS5H://[::1]:7/", SocksProxy("::1", 7), "socks5://[::1]:7"),
         ("socks5://me:s3cret%2F@@h:1", SocksProxy("h", 1, "me", "s3cret/@"), "socks5://h:1"),
     ],

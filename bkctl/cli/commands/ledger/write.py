@@ -247,7 +247,7 @@ async def _write(
             await require_bookies(client)
             metadata = await _claim(client.metadata.ledgers, existing, wanted)
             writer = attach_writer(client, existing, metadata)
-        appender = EntryAppender(writer, ids)
+        appender = EntryAppender(writer, ids, client.metadata.tree)
         try:
             async with supervised(appender.raise_on_failure):
                 async for payloads in source.batches():

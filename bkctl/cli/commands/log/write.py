@@ -223,7 +223,7 @@ async def _write(
     if await logs.create(stream):
         confirm.note(f"created stream {stream}")
     writer = await logs.writer(stream, create=False, **opening)
-    writer._lifetime.sender.end_if_stalled()
+    writer._lifetime.sender.end_if_stalled(logs.client.metadata.tree)
     written = _WriteTally(print_positions=print_positions)
     try:
         async with supervised(writer.wait_closed), supervised(written.raise_on_output_failure):

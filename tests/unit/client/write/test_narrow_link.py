@@ -12,6 +12,7 @@ from bkctl.client.replication import RequestedReplication
 from bkctl.errors import (
     BookiesUnreachableError,
     ClientClosedError,
+    MetadataUnreachableError,
     NotEnoughBookiesError,
     RequestTimeoutError,
 )
@@ -21,7 +22,7 @@ from bkctl.operations.ledgers.appender import EntryAppender
 from bkctl.operations.ledgers.archive import ArchiveWriter
 from bkctl.operations.ledgers.import_ import import_ledgers
 from bkctl.runtime.tasks import supervised
-from bkctl.streams import LedgerShape, LogNamespace
+from bkctl.streams import LedgerShape, LogNamespace, WriterOptions
 from bkctl.streams.binding import bind_namespace
 from tests.support.narrow_link import Direction, DistantCluster
 from tests.unit.operations.sqlite_cluster import EMPTY
@@ -315,6 +316,76 @@ async def test_an_import_ends_after_its_first_stall():
         importing = import_ledgers(client, archive_of(range(3), 1), (3, 3, 2), None, new_ids=True)
         errors = (await asyncio.wait_for(importing, 100)).errors
         assert [*map(type, errors)] == [NotEnoughBookiesError, *[BookiesUnreachableError] * 2]
+
+
+def cut_tunnel(cluster, client, fault="down"):
+    cut_off(cluster, fault)
+    client.metadata.tree.suspend()
+    client.metadata.tree.outage.record_proxy_failure("the proxy has failed")
+
+
+def restore_tunnel(cluster, client, fault="down"):
+    cut_off(cluster, fault, False)
+    client.metadata.tree.resume()
+
+
+@pytest.mark.parametrize("fault", ["down", "silent"])
+async def test_a_dead_tunnel_ends_a_command_but_not_the_adds_of_the_library(fault, caplog):
+    async with (cluster := DistantCluster(9, 100, 20)).client() as client:
+        appender = EntryAppender(await client.create_ledger(**sizes()), None, client.metadata.tree)
+        writer = await client.create_ledger(**sizes())
+        cut_tunnel(cluster, client, fault)
+        added = writer.append(b"x")
+        await appender.append([b"x"])
+        with pytest.raises(MetadataUnreachableError, match=r"stored for 6\d s.*the proxy has failed"):
+            await asyncio.wait_for(appender.finish(), 75)
+        assert caplog.text.count("the proxy has failed; still trying") == 1
+        await asyncio.sleep(60)
+        restore_tunnel(cluster, client, fault)
+        assert await added == 0
+
+
+async def test_a_command_with_working_bookies_outlasts_an_outage_of_the_store():
+    async with DistantCluster(4, 0.1, 20).client() as client:
+        appender = EntryAppender(await client.create_ledger(**sizes()), None, client.metadata.tree)
+        client.metadata.tree.suspend()
+        await appender.append([ENTRY] * 20)
+        await appender.finish()
+        assert (appender.entries, now_s() > 70) == (20, True)
+
+
+@pytest.mark.parametrize(("max_outage_ms", "is_stored"), [(0, False), (10_000, False), (200_000, True)])
+async def test_a_dead_tunnel_ends_the_stream_of_a_command_after_its_max_outage(max_outage_ms, is_stored):
+    async with (cluster := DistantCluster(9, 100, 20)).client() as client, await namespace_of(client) as logs:
+        writer = await logs.writer("orders", create=True, options=WriterOptions(max_outage_ms=max_outage_ms))
+        writer._lifetime.sender.end_if_stalled(client.metadata.tree)
+        await writer.append(b"first")
+        cut_tunnel(cluster, client)
+        added = writer.append(b"second")
+        await asyncio.sleep(190 if is_stored else 80)
+        restore_tunnel(cluster, client)
+        await asyncio.wait([added], timeout=60)
+        assert isinstance(added.exception(), type(None) if is_stored else MetadataUnreachableError)
+
+
+@pytest.mark.system
+async def test_a_dead_tunnel_ends_an_import_with_one_warning_about_its_ledgers():
+    async with (cluster := DistantCluster(9, 5, 20)).client() as client:
+        events = []
+        asyncio.get_running_loop().call_later(0.5, cut_tunnel, cluster, client)
+        importing = import_ledgers(client, archive_of(range(150), 1), (3, 3, 2), events.append, new_ids=True)
+        errors = (await asyncio.wait_for(importing, 90)).errors
+        assert {*map(type, errors)} == {MetadataUnreachableError}
+        assert sum("import is repeated" in str(event) for event in events) == 1
+
+
+async def test_an_interrupted_import_does_not_warn_about_each_writer(caplog):
+    async with (cluster := DistantCluster(4, 5, 20)).client() as client:
+        asyncio.get_running_loop().call_later(1, cut_tunnel, cluster, client)
+        with pytest.raises(TimeoutError):
+            async with asyncio.timeout(3):
+                await import_ledgers(client, archive_of([0], 50), (3, 3, 2), None, new_ids=True)
+    assert "did not end cleanly" not in caplog.text
 
 
 async def test_small_ledgers_are_imported_concurrently_and_only_once():
