@@ -130,7 +130,8 @@ SECTIONS = {
             "A writer or its bookies cannot reach the metadata store",
             "Adds continue, even if the writer has been idle since its bookies restarted. They wait for the"
             " store if the writer needs an ensemble change, or if a bookie"
-            " [cannot rule out a missed fence](internals/metadata.md#requests-that-wait-for-the-store).",
+            " [cannot rule out a missed fence](internals/metadata.md#requests-that-wait-for-the-store)."
+            " A command whose adds have waited for 60 s without the store ends with an error.",
         ),
         "F79": (
             "The store cannot record an ensemble change, but the remaining bookies are an ack quorum",
