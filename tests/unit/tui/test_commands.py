@@ -106,7 +106,7 @@ async def test_the_runner_refuses_a_change_that_was_not_confirmed(tmp_path, read
     output, commands = [], Subcommands(Context("", f"sqlite://{tmp_path}/metadata.db", read_only))
     outcome = await commands.run(["ledger", "delete", "1"], terminal_of(output), may_change=may_change)
     assert outcome == Outcome(4)
-    assert "is read-only here; nothing was changed" in "".join(output)
+    assert "is read-only here; nothing was changed" in " ".join("".join(output).split())
 
 
 def test_a_transcript_keeps_only_the_last_state_of_a_progress_bar():
