@@ -95,6 +95,7 @@ nav:
   - Internals:
       - DESIGN.md
       - Reading order: internals/README.md
+      - internals/invariants.md
       - internals/data-path.md
       - internals/connections.md
       - internals/storage.md

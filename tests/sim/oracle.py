@@ -1,4 +1,4 @@
-"""Checks the invariants I1 to I19, which DESIGN.md lists.
+"""Checks the invariants I1 to I19, which docs/internals/invariants.md lists.
 
 The oracle has a global view of the programs' results, the metadata store and the disks.
 """

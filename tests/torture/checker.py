@@ -1,6 +1,6 @@
 """Checks a ledger's history against BookKeeper's guarantees. This module performs no I/O.
 
-I1 to I14 are the invariants that DESIGN.md lists.
+I1 to I14 are the invariants that docs/internals/invariants.md lists.
 """
 
 from collections.abc import Iterable, Iterator, Sequence

@@ -1,4 +1,4 @@
-"""The invariants that must hold whatever the operator does. DESIGN.md lists them by number.
+"""The invariants that must hold whatever the operator does. docs/internals/invariants.md lists them.
 
 An acknowledged entry is *protected* unless the operator has deleted its ledger or accepted its loss, or a
 fault has destroyed its last replica. A protected entry must stay on some bookie. It must also stay readable,

@@ -1,4 +1,4 @@
-"""The invariants about space. DESIGN.md lists them by number.
+"""The invariants about space. docs/internals/invariants.md lists them by number.
 
 The oracle uses none of the product's figures. It knows the sizes of the files, the entries on the network and
 in the bookies' storage, and the metadata.

@@ -1,4 +1,4 @@
-"""A bookie's response to each operation. B1 to B11 are its duties in DESIGN.md."""
+"""A bookie's response to each operation. B1 to B11 are its duties in docs/internals/invariants.md."""
 
 import asyncio
 import struct

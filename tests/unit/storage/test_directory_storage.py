@@ -194,7 +194,7 @@ def test_sequential_reads_are_served_by_read_ahead(directory: DirectoryStorage) 
 def test_an_indexed_entry_in_an_unreadable_log_is_an_error_and_not_a_denial(
     directory: DirectoryStorage, tmp_path: Path, reopened: Callable[[], DirectoryStorage]
 ) -> None:
-    """B4 in DESIGN.md: "absent" would let a recovery cut off the ledger."""
+    """B4 in docs/internals/invariants.md: "absent" would let a recovery cut off the ledger."""
     for entry_id in range(3):
         add(directory, 1, entry_id)
     flush(directory)

@@ -1,4 +1,4 @@
-"""The first normal add of a ledger since the start waits for the metadata store (B8 in DESIGN.md)."""
+"""A ledger's first normal add since the start waits for the store (B8 in docs/internals/invariants.md)."""
 
 import asyncio
 from collections.abc import AsyncIterator, Callable
