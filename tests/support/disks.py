@@ -22,12 +22,14 @@ import os
 import shutil
 import subprocess
 import tempfile
+import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import NamedTuple
 
 _WORKING, _ARMED = 0, 1
+_RECENT_S = 5  # older files are clean
 
 
 class Speed(NamedTuple):
@@ -108,6 +110,14 @@ def evict(directory: Path) -> None:
         with suppress(FileNotFoundError), path.open("rb") as file:
             os.fdatasync(file)  # the kernel keeps dirty pages
             os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+
+
+def write_back(home: Path) -> None:
+    """Clean the pages that the model's syncs leave dirty, which would stall a bookie at its memory limit."""
+    for path in (*home.glob("*/current/*.txn"), *home.glob("*/current/*.log*")):
+        with suppress(FileNotFoundError), path.open("rb") as file:
+            if os.fstat(file.fileno()).st_mtime > time.time() - _RECENT_S:
+                os.fdatasync(file)
 
 
 class Volume:

@@ -5,9 +5,11 @@ The timeout only ends a test that would otherwise hang. It is not a requirement 
 
 import asyncio
 import inspect
+import threading
 import time
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager, suppress
 from typing import Any
 
 TIMEOUT_S = 60.0
@@ -56,6 +58,24 @@ async def eventually_async(
             if value:
                 return value
         await asyncio.sleep(_next_interval_s(waited_s, timeout_s, what))
+
+
+@contextmanager
+def repeating(action: Callable[[], object], interval_s: float) -> Iterator[None]:
+    """Repeat `action` in a thread during the block. If it fails, the end of the block raises its error."""
+    ended = threading.Event()
+
+    def repeat() -> None:
+        while not ended.wait(interval_s):
+            action()
+
+    with ThreadPoolExecutor(1) as thread:
+        repeated = thread.submit(repeat)
+        try:
+            yield
+        finally:
+            ended.set()
+        repeated.result()
 
 
 def _next_interval_s(waited_s: float, timeout_s: float, what: str) -> float:

@@ -3,11 +3,9 @@
 import os
 import shutil
 import tempfile
-import threading
 import time
-from collections.abc import Callable, Iterator, Mapping
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager, suppress
+from collections.abc import Iterator, Mapping
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -22,13 +20,13 @@ from benchmarks.peers.volumes.plan import Setup
 from benchmarks.peers.worlds import Bookie, DefaultBookie, DefaultJavaBookie, World
 from tests.interop.apache import Apache
 from tests.support.cluster import Cluster
-from tests.support.disks import Volume
+from tests.support.disks import Volume, write_back
 from tests.support.memory_limit import MemoryLimit
+from tests.support.polling import repeating
 from tests.support.ports import free_port
 from tests.support.throttled_disks import ThrottledDisks, ThrottledVolume, memory_device
 
 _SAMPLE_S, _WRITE_BACK_S = 0.1, 0.1
-_RECENT_S = 5  # older files are clean
 _BUSY_MS_FIELD = 9
 _JOURNAL_GIB, _LEDGERS_GIB = 6, 64
 
@@ -67,7 +65,7 @@ class Site:
         client_s = Usage(client_pid).cpu_s()
         psutil.cpu_percent()
         real_busy_ms = _real_busy_ms(self.cluster.directory)
-        with _repeating(lambda: samples.append(self.memory.anonymous_bytes), _SAMPLE_S):
+        with repeating(lambda: samples.append(self.memory.anonymous_bytes), _SAMPLE_S):
             yield row
         seconds = time.monotonic() - began_s
         for name, volume in self.volumes.items():
@@ -94,7 +92,7 @@ def running_site(setup: Setup, product: Apache | Checkout, mib: int, uri: str, l
         volumes = _attach_volumes(setup, cluster, bookie)
         memory = cluster.limit_memory(bookie, mib)
         if not setup.uses_kernel:
-            exits.enter_context(_repeating(lambda: _write_back(bookie.directory), _WRITE_BACK_S))
+            exits.enter_context(repeating(lambda: write_back(bookie.directory), _WRITE_BACK_S))
         exits.callback(shutil.copy, bookie.log, log)
         World(uri, home, (bookie,)).start(bookie)
         yield Site(setup, cluster, bookie, port, volumes, memory)
@@ -141,28 +139,3 @@ def _real_busy_ms(path: Path) -> int:
     device = path.stat().st_dev
     stat = Path(f"/sys/dev/block/{os.major(device)}:{os.minor(device)}/stat")
     return int(stat.read_text().split()[_BUSY_MS_FIELD]) if stat.exists() else 0
-
-
-def _write_back(home: Path) -> None:
-    """Clean the pages that the model's syncs leave dirty, which would stall a bookie at its memory limit."""
-    for path in (*home.glob("*/current/*.txn"), *home.glob("*/current/*.log*")):
-        with suppress(FileNotFoundError), path.open("rb") as file:
-            if os.fstat(file.fileno()).st_mtime > time.time() - _RECENT_S:
-                os.fdatasync(file)
-
-
-@contextmanager
-def _repeating(action: Callable[[], object], interval_s: float) -> Iterator[None]:
-    ended = threading.Event()
-
-    def repeat() -> None:
-        while not ended.wait(interval_s):
-            action()
-
-    with ThreadPoolExecutor(1) as thread:
-        repeated = thread.submit(repeat)
-        try:
-            yield
-        finally:
-            ended.set()
-        repeated.result()
