@@ -4,14 +4,12 @@ import shutil
 import sys
 import textwrap
 from collections.abc import Iterator, Sequence
-from pathlib import Path
 
 import click
 
 from bkctl.cli.help_text import HelpText
 from bkctl.cli.options import COMMON_PANELS
-from bkctl.cli.parameters import help_of, metavar, spellings, takes_value
-from bkctl.cli.quantities import Quantity
+from bkctl.cli.parameters import describe_option, help_of, metavar, spellings, takes_value
 from bkctl.cli.render import use_color
 
 _WIDTH_MIN, _WIDTH_MAX = 50, 100
@@ -91,23 +89,9 @@ def _panel_of(owner: object, default: str) -> str:
 def _option_item(option: click.Option, context: click.Context) -> _Item:
     names = sorted(spellings(option), key=lambda name: len(name) > 2)
     term = ("" if len(names[0]) == 2 else "    ") + ", ".join(names)
-    description = help_of(option)
     if takes_value(option):
         term += f" {metavar(option, context)}"
-        if option.required:
-            description += " Required."
-        elif "default" not in description.lower() and (default := _default_of(option)):
-            description += f" Default: {default}."
-    return term, description
-
-
-def _default_of(option: click.Option) -> str:
-    if isinstance(option.show_default, str):
-        return option.show_default
-    default = option.default if option.show_default else None
-    if isinstance(default, int | float) and isinstance(option.type, Quantity):
-        return option.type.spell(default)
-    return str(default) if isinstance(default, str | int | float | Path) else ""
+    return term, describe_option(option)
 
 
 def _list(title: str, items: Sequence[_Item], width: int, term_width_max: int = _TERM_WIDTH_MAX) -> str:

@@ -1,8 +1,11 @@
 """Describes options and arguments for the help, the man pages and the completions."""
 
 import re
+from pathlib import Path
 
 import click
+
+from bkctl.cli.quantities import Quantity
 
 _METAVAR_WORDS = re.compile(r"[a-z0-9_-]+(\|[a-z0-9_-]+)+")
 
@@ -41,3 +44,24 @@ def choices(parameter: click.Parameter) -> list[str]:
 def help_of(parameter: click.Parameter) -> str:
     """Return the help of a parameter as one line."""
     return " ".join((getattr(parameter, "help", None) or "").split())
+
+
+def describe_option(option: click.Option) -> str:
+    """Return an option's help, followed by "Required." or by its default, unless the help states that."""
+    description = help_of(option)
+    if not takes_value(option):
+        return description
+    if option.required:
+        return f"{description} Required."
+    if "default" not in description.lower() and (default := _default_of(option)):
+        return f"{description} Default: {default}."
+    return description
+
+
+def _default_of(option: click.Option) -> str:
+    if isinstance(option.show_default, str):
+        return option.show_default
+    default = option.default if option.show_default else None
+    if isinstance(default, int | float) and isinstance(option.type, Quantity):
+        return option.type.spell(default)
+    return str(default) if isinstance(default, str | int | float | Path) else ""

@@ -1,5 +1,6 @@
 """`completions/` and `man/` are what the command tree makes them; `make completions man` makes them anew."""
 
+import re
 import shutil
 import subprocess
 import sys
@@ -35,6 +36,13 @@ def test_man_pages_are_those_of_the_command_tree() -> None:
     made = dict(man_pages.pages())
     assert sorted(stored) == sorted(made), "stale; run: make man"
     assert [name for name in made if stored[name] != made[name]] == [], "stale; run: make man"
+
+
+def test_no_option_of_a_man_page_has_two_defaults_or_an_empty_one() -> None:
+    for name, page in texts_in(ROOT / "man").items():
+        for item in re.split(r"\.TP|\.SH", page)[1:]:
+            assert item.count("Default:") <= 1, name
+            assert not re.search(r"Default:\s\.\s", item), name
 
 
 @pytest.mark.system

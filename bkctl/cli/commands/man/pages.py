@@ -14,9 +14,9 @@ import click
 from bkctl.cli.command_tree import CommandNode, nodes
 from bkctl.cli.exit_codes import BOOKIE_START_MEANINGS, MEANINGS
 from bkctl.cli.options import SHARED_OPTIONS
-from bkctl.cli.parameters import help_of, metavar, spellings, takes_value
+from bkctl.cli.parameters import describe_option, help_of, metavar, spellings, takes_value
 
-DATE = "2026-11-23"
+DATE = "2027-01-01"
 SECTION = "1"
 
 _WIDTH = 76
@@ -105,16 +105,12 @@ def _options(node: CommandNode) -> list[str]:
 
 
 def _parameter(node: CommandNode, parameter: click.Parameter) -> tuple[str, str]:
-    text = help_of(parameter)
     name = _escaped(metavar(parameter, node.context)) if takes_value(parameter) else ""
     if isinstance(parameter, click.Argument):
-        return f"\\fI{name}\\fR", text
+        return f"\\fI{name}\\fR", help_of(parameter)
     assert isinstance(parameter, click.Option), parameter
     names = ", ".join(f"\\fB{_escaped(name)}\\fR" for name in spellings(parameter))
-    default = parameter.default if takes_value(parameter) else None
-    if isinstance(default, str | int | float):
-        text += f" Default: {default}."
-    return f"{names} \\fI{name}\\fR" if name else names, text
+    return f"{names} \\fI{name}\\fR" if name else names, describe_option(parameter)
 
 
 def _exit_status(node: CommandNode) -> list[str]:
