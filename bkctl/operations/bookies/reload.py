@@ -1,9 +1,9 @@
 """Reads and reloads the settings of a running bookie."""
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
-from bkctl.config.bookie import SETTINGS
-from bkctl.config.fields import AUTO, is_auto
+from bkctl.config.bookie import SETTINGS, BookieSettings, settings_as_text
+from bkctl.config.fields import AUTO, as_text, is_auto, nominal
 from bkctl.config.reload import RELOADABLE, ConfigReload, SettingChange
 from bkctl.errors import RefusedError
 from bkctl.formats.service_info import ADMIN_GRPC
@@ -16,11 +16,40 @@ if TYPE_CHECKING:
     from bkctl.config.security import AccessSettings
     from bkctl.metadata.store import MetadataStore
 
-__all__ = ["ConfigReload", "SettingChange", "decode_settings", "reload_config"]
+__all__ = ["ConfigReload", "SettingChange", "StatedSetting", "decode_settings", "reload_config", "state_settings"]
+
+# With `auto`, a bookie never behaves as it does with the nominal value of these keys.
+_WITHOUT_START = ("compactionRate", "entryLocationCompactionInterval", "isForceGCAllowWhenNoSpace")
 
 
-def decode_settings(description: "pb.Description") -> dict[str, tuple[str, str]]:
-    """Return the value and the origin of each of a bookie's settings."""
+class StatedSetting(NamedTuple):
+    """A setting as text. If it is automatic, `value` is where it starts, so that scripts get a number."""
+
+    value: str
+    origin: str
+    automatic: bool = False
+
+    @property
+    def configured(self) -> str:
+        """The value that has the same effect in a file."""
+        return AUTO if self.automatic else self.value
+
+
+def _state(key: str, value: str, origin: str, automatic: bool) -> StatedSetting:
+    return StatedSetting(AUTO if automatic and key in _WITHOUT_START else value, origin, automatic)
+
+
+def state_settings(settings: BookieSettings) -> dict[str, StatedSetting]:
+    """Return the settings of a file by their keys."""
+    stated = {}
+    for key, text in settings_as_text(settings).items():
+        value, origin = getattr(settings, SETTINGS[key].name), settings.origins.get(key, "default")
+        stated[key] = _state(key, as_text(nominal(value)) if is_auto(value) else text, origin, is_auto(value))
+    return stated
+
+
+def decode_settings(description: "pb.Description") -> dict[str, StatedSetting]:
+    """Return the settings of a running bookie by their keys."""
 
     def is_automatic(each: "pb.Setting") -> bool:
         if each.HasField("automatic"):
@@ -30,7 +59,7 @@ def decode_settings(description: "pb.Description") -> dict[str, tuple[str, str]]
         return is_adaptive and each.origin == "default" and description.version.startswith("0.6.")
 
     return {
-        each.key: (AUTO if is_automatic(each) else each.value, each.origin) for each in description.settings
+        each.key: _state(each.key, each.value, each.origin, is_automatic(each)) for each in description.settings
     }
 
 

@@ -4,6 +4,7 @@ import json
 import os
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 import yaml
@@ -174,6 +175,19 @@ def test_auto_leaves_a_file_that_apache_bookkeeper_can_read(bkctl: Bkctl, conf: 
     assert conf.read_text() == FILE.replace("gcWaitTime", "# gcWaitTime")
 
 
+def test_scripts_get_the_number_of_an_automatic_setting(bkctl: Bkctl, conf: Path) -> None:
+    key = "dbStorage_readAheadCacheMaxSizeMb"
+    (row,) = run(bkctl, 0, "get", key)
+    assert (row["value"], row["default"], row["automatic"]) == ("64", "64", True)
+    assert bkctl("bookie", "config", "get", key, "--no-headers").out.split() == [key, "64", "default"]
+    with patch("sys.stdout.isatty", return_value=True):
+        assert "auto" in bkctl("bookie", "config", "get", key).out
+    (row,) = run(bkctl, 0, "set", f"{key}=32", "-c", str(conf))
+    assert (row["before"], row["before_automatic"], row["automatic"]) == ("64", True, False)
+    (row,) = run(bkctl, 10, "diff", "-c", str(conf), "--filter", f"key={key}")
+    assert (row["value"], row["other"], row["other_automatic"]) == ("32", "64", True)
+
+
 def test_the_value_from_which_auto_starts_is_a_difference(bkctl: Bkctl, conf: Path) -> None:
     conf.write_text("compactionRate=1000\ngcWaitTime=Auto\n")
     (row,) = run(bkctl, 10, "diff", "-c", str(conf))
@@ -201,6 +215,8 @@ def test_an_earlier_release_is_described_correctly_and_needs_a_restart(bkctl, ur
         keys = "compactionRate", "gcWaitTime", "dbStorage_readAheadCacheMaxSizeMb"
         rows = run(bkctl, 0, "get", *keys, "--bookie", "bookie-1", "-u", uri)
         assert [row["value"] for row in rows] == ["auto", "600000", "64"]
+        (row,) = run(bkctl, 0, "get", "majorCompactionThreshold", "--bookie", "bookie-1", "-u", uri)
+        assert (row["value"], row["automatic"]) == ("0.8", True)
         assert (
             "0.6.0, which reads its settings only"
             in bkctl("bookie", "config", "reload", "--all", "-u", uri).err

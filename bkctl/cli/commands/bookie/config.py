@@ -31,7 +31,7 @@ from bkctl.errors import BadInputError, BkctlError, NotFoundError
 from bkctl.formats import properties
 from bkctl.operations.bookies.configuration import replace_configuration
 from bkctl.operations.bookies.control import call_bookie
-from bkctl.operations.bookies.reload import decode_settings
+from bkctl.operations.bookies.reload import StatedSetting, decode_settings, state_settings
 from bkctl.runtime import text as user_text
 
 if TYPE_CHECKING:
@@ -47,20 +47,29 @@ Running = Annotated[
     typer.Option("--bookie", metavar="BOOKIE", help="Query this running bookie instead of a file."),
 ]
 
+
+class _ValueColumn(Column):
+    """Shows `auto` on a terminal, where scripts get the number from which an automatic setting starts."""
+
+    def plain_cell(self, row: Row) -> str:
+        flag = "automatic" if self.key == "value" else f"{self.key}_automatic"
+        return AUTO if row.get(flag) else super().plain_cell(row)
+
+
 _COLUMNS = [
     Column("key"),
-    Column("value"),
+    _ValueColumn("value"),
     Column("origin"),
-    Column("default", wide=True),
+    _ValueColumn("default", wide=True),
     Column("effect", wide=True),
 ]
-_DIFF_COLUMNS = [Column("key"), Column("value"), Column("other"), Column("origin")]
+_DIFF_COLUMNS = [Column("key"), _ValueColumn("value"), _ValueColumn("other"), Column("origin")]
 _LINT_COLUMNS = [Column("state"), Column("check"), Column("subject"), Column("detail"), Column("fix")]
 
-Stated = dict[str, tuple[str, str]]
-"""{key: (value, where it was set)}"""
+Stated = dict[str, StatedSetting]
 
-_CHANGE_COLUMNS = [Column("key"), Column("before"), Column("value")]
+_UNKNOWN = StatedSetting("", _DEFAULT)
+_CHANGE_COLUMNS = [Column("key"), _ValueColumn("before"), _ValueColumn("value")]
 
 
 @app.command("get")
@@ -75,7 +84,8 @@ def get(
     `bkctl bookie config get journalSyncData -o wide`
 
     `-o wide` also says what a setting does. Without a file or a bookie the defaults are shown. With the value
-    `auto`, the bookie adapts a setting to its disks or its memory.
+    `auto`, the bookie adapts a setting to its disks or its memory. A pipe or -o then gets the number from
+    which the setting starts, if there is one, and JSON has the field `automatic`.
     """
     from bkctl.cli.commands.bookie.setting_descriptions import setting_descriptions
 
@@ -83,17 +93,19 @@ def get(
     unknown = [key for key in keys or () if key not in found]
     if unknown:
         raise NotFoundError(_no_setting(unknown[0]))
-    texts, defaults = setting_descriptions(BookieSettings), settings_as_text(BookieSettings())
+    texts, defaults = setting_descriptions(BookieSettings), state_settings(BookieSettings())
     names = {each.metadata["key"]: each.name for each in fields(BookieSettings) if each.metadata}
     emit(
         "SettingList",
         (
             {
                 "key": key,
-                "value": found[key][0],
-                "origin": found[key][1],
-                "default": defaults.get(key),
+                "value": found[key].value,
+                "origin": found[key].origin,
+                "default": defaults[key].value if key in defaults else None,
                 "effect": texts.get(names.get(key, "")),
+"automatic": found[key].automatic,
+"default_automatic": defaults.get(key, _UNKNOWN).automatic,
             }
             for key in keys or found
         ),
@@ -127,14 +139,26 @@ def diff(
         other = _settings_in(None)
     else:
         other = _settings_in(Path(against)) if Path(against).is_file() else _settings_of(against)
-    rows: list[Row] = [
-        {"key": key, "value": value, "other": other[key][0], "origin": origin}
-        for key, (value, origin) in here.items()
-        if key in other and other[key][0] != value
+    rows = [
+        _difference(key, setting, other[key])
+        for key, setting in here.items()
+        if key in other and other[key].configured != setting.configured
     ]
     emit("SettingDifferenceList", rows, _DIFF_COLUMNS, empty="no differences")
     if rows:
         raise typer.Exit(ExitCode.UNHEALTHY)
+
+
+def _difference(key: str, here: StatedSetting, other: StatedSetting) -> Row:
+    is_same_number = here.value == other.value  # only `auto` then shows the difference
+    return {
+        "key": key,
+        "value": here.configured if is_same_number else here.value,
+        "other": other.configured if is_same_number else other.value,
+        "origin": here.origin,
+        "automatic": here.automatic,
+        "other_automatic": other.automatic,
+    }
 
 
 @app.command("lint")
@@ -226,10 +250,7 @@ def set_(
 
     replace_configuration(conf, new, confirm)
     after = _settings_in(conf)
-    rows = [
-        {"key": key, "before": before.get(key, ("", ""))[0], "value": after.get(key, (wanted[key], ""))[0]}
-        for key in wanted
-    ]
+    rows = [_change(key, value, before, after) for key, value in wanted.items()]
     emit("SettingChangeList", rows, _CHANGE_COLUMNS)
     if any(key in RELOADABLE for key in wanted):
         note(
@@ -242,10 +263,21 @@ def set_(
 app.commands_of("bkctl.cli.commands.bookie.reload", "reload")
 
 
+def _change(key: str, wanted: str, before: Stated, after: Stated) -> Row:
+    old, new = before.get(key, _UNKNOWN), after.get(key, StatedSetting(wanted, ""))
+    return {
+        "key": key,
+        "before": old.value,
+        "value": new.configured if wanted.lower() == AUTO else new.value,
+        "automatic": new.automatic,
+        "before_automatic": old.automatic,
+    }
+
+
 def _dangers(wanted: dict[str, str], before: Stated) -> Iterator[str]:
     for key, value in wanted.items():
-        old, where = before.get(key, ("", _DEFAULT))
-        if key in IDENTITY_KEYS and where != _DEFAULT and old != value:
+        old = before.get(key, _UNKNOWN)
+        if key in IDENTITY_KEYS and old.origin != _DEFAULT and old.value != value:
             yield f"{key}, which is part of a bookie's identity: one that has data may not start with {value}"
 
 
@@ -278,9 +310,7 @@ def _settings_in(conf: Path | None, *, warn: bool = True) -> Stated:
     settings = load_bookie_settings(conf, {})
     for warning in settings.warnings if warn else ():
         note(f"warning: {warning}")
-    return {
-        key: (value, settings.origins.get(key, _DEFAULT)) for key, value in settings_as_text(settings).items()
-    }
+    return state_settings(settings)
 
 
 def _settings_of(bookie: str) -> Stated:
@@ -294,7 +324,7 @@ def _settings_of(bookie: str) -> Stated:
         return decode_settings(await admin.describe())
 
     async def ask_java(java: "HttpAdminClient") -> dict[str, Any]:
-        return {key: (value, "configuration") for key, value in (await java.settings()).items()}
+        return {key: StatedSetting(value, "configuration") for key, value in (await java.settings()).items()}
 
     call = partial(call_bookie, call_grpc=ask, call_http=ask_java)
     (row,) = run(collect_rows(metadata_uri(), [bookie], None, call, everyone=False)).rows
