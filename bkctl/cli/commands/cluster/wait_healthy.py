@@ -38,8 +38,8 @@ _NOT_AWAITED = (
     "DISK_UNRELIABLE",
     "ENTRY_LOGS_KEPT",
 )
-# While one of these lasts, the next step of a restart could take the last replica, so no mute hides it.
 _INCLUDES = {"NO_BOOKIE_REACHABLE": ("BOOKIE_UNREACHABLE", "NO_WRITABLE_BOOKIE")}  # for --fail-on
+# While one of these lasts, the next step of a restart could take the last replica, so no mute hides it.
 _NEVER_MUTED = (_UNREACHABLE, _UNDER_REPLICATED, "DATA_INCOMPLETE", "DIRECTORY_RESTORING")
 _FRESH_MS = 4_000  # a response may take 3 s, and its snapshot a little longer
 _COLUMNS = [
