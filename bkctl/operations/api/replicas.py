@@ -231,6 +231,7 @@ class ReplicaOperations(AdminBase):
         bytes_per_second: float = 0,
         grace_s: float = DEFAULT_GRACE_S,
         collect_garbage: bool = False,
+        collect_if_short: bool = False,
         ignore_space: bool = False,
         on_ledger: "OnLedgerDone | None" = None,
         result: "MoveResult | None" = None,
@@ -245,8 +246,9 @@ class ReplicaOperations(AdminBase):
             plan: A result of `plan_recovery`.
             bytes_per_second: The limit for copying, or 0 for none.
             grace_s: How long the writer of an unclosed ledger may be idle before the ledger is fenced.
-            collect_garbage: Whether the running old bookies that are short of space delete the moved replicas
-                at once, if they permit that request. `undo` can then no longer move the replicas back.
+            collect_garbage: Whether the running old bookies delete the moved replicas at once, if they permit
+                that request. `undo` can then no longer move the replicas back.
+            collect_if_short: Whether at least those that are short of space do so, as with the command.
             ignore_space: Whether copies also start where they do not fit, which can make bookies read-only.
             on_ledger: Called with the id, the outcome and any error when a ledger is finished.
             result: A new result to fill, so that the caller also has it after an error or a cancellation.
@@ -267,9 +269,9 @@ class ReplicaOperations(AdminBase):
         result = result or MoveResult()
         await self._require_bookies()
         await recover_bookies(self._client, plan, options, result, on_ledger, progress)
-        if collect_garbage and EvacuationOutcome.OK in result.outcomes.values():
+        if (collect_garbage or collect_if_short) and EvacuationOutcome.OK in result.outcomes.values():
             result.collecting = await free_moved_replicas(
-                self._store, plan.bookies, self._admin_access, progress
+                self._store, plan.bookies, self._admin_access, progress, everywhere=collect_garbage
             )
         return result
 
@@ -411,6 +413,7 @@ class ReplicaOperations(AdminBase):
         *,
         bytes_per_second: float = 0,
         collect_garbage: bool = False,
+        collect_if_short: bool = False,
         on_ledger: "OnLedgerDone | None" = None,
         result: "MoveResult | None" = None,
         progress: ProgressCallback | None = None,
@@ -423,8 +426,9 @@ class ReplicaOperations(AdminBase):
         Args:
             plan: A result of `plan_rebalance`.
             bytes_per_second: The limit for copying, or 0 for none.
-            collect_garbage: Whether the running old bookies that are short of space delete the moved replicas
-                at once, if they permit that request. `undo` can then no longer move the replicas back.
+            collect_garbage: Whether the running old bookies delete the moved replicas at once, if they permit
+                that request. `undo` can then no longer move the replicas back.
+            collect_if_short: Whether at least those that are short of space do so, as with the command.
             on_ledger: Called with the id, the outcome and any error when a ledger is finished.
             result: A new result to fill, so that the caller also has it after an error or a cancellation.
             progress: Receives progress events.
@@ -448,6 +452,6 @@ class ReplicaOperations(AdminBase):
         sources = {
             each.bookie_id for each in moved if result.outcomes.get(each.ledger_id) is EvacuationOutcome.OK
         }
-        if collect_garbage and sources:
-            result.collecting = await free_moved_replicas(self._store, sources, self._admin_access, progress)
+        if (collect_garbage or collect_if_short) and sources:
+            result.collecting = await free_moved_replicas(self._store, sources, self._admin_access, progress, everywhere=collect_garbage)
         return result

@@ -73,10 +73,13 @@ async def free_moved_replicas(
     sources: Collection[BookieId],
     access: "AccessSettings | None",
     progress: ProgressCallback | None,
+    *,
+    everywhere: bool = False,
 ) -> list[BookieId]:
     """Free the moved replicas on the running sources that are short of space, and return where that began.
 
-    The other sources keep them, so that the move can be undone. No deleted ledger loses its grace period.
+    Unless `everywhere` is set, the other sources keep them, so that the move can be undone. No deleted ledger
+    loses its grace period.
 
     A failure is only reported, because the move is complete and a scheduled collection follows anyway. Apache
     bookies receive no request, because they delete moved replicas only on their schedule.
@@ -96,10 +99,12 @@ async def free_moved_replicas(
                 )
                 return False
             status = await call_own_bookie(store, bookie_id, lambda admin: admin.gc_status(), access)
-            if not any(disk.pressure >= 1 for disk in status.disks):
+            is_short = any(disk.pressure >= 1 for disk in status.disks)
+            if not (everywhere or is_short):
                 return False
             if await are_deletions_paused(store.tree, store.root):
-                notify(progress, f"{bookie_id} is short of space, but {DELETIONS_PAUSED}")
+                state = "is short of space" if is_short else "has moved replicas"
+                notify(progress, f"{bookie_id} {state}, but {DELETIONS_PAUSED}")
                 return False
             if await call_own_bookie(store, bookie_id, trigger, access):
                 return True

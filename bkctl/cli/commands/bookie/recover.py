@@ -117,7 +117,7 @@ def recover(
                 planned,
                 bytes_per_second=bytes_per_s,
                 grace_s=grace_s,
-                collect_garbage=not no_gc,
+                collect_if_short=not no_gc,
                 ignore_space=ignore_space,
                 on_ledger=rows.write,
                 result=rows.result,

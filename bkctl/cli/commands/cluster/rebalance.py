@@ -119,7 +119,7 @@ def rebalance(
                 lambda admin, progress: admin.rebalance(
                     found,
                     bytes_per_second=bytes_per_s,
-                    collect_garbage=not no_gc,
+                    collect_if_short=not no_gc,
                     on_ledger=rows.write,
                     result=rows.result,
                     progress=progress,

@@ -55,6 +55,11 @@ async def test_only_the_running_sources_that_are_short_of_space_start_a_major_co
     triggers["b"].assert_not_called()
 
 
+async def test_an_explicit_request_also_frees_a_source_with_enough_space(store, triggers):
+    assert await free_moved_replicas(store, ["spacious"], None, None, everywhere=True) == ["spacious"]
+    triggers["spacious"].assert_awaited_once_with(major=True, keep_deleted=True)
+
+
 async def test_no_collection_starts_while_deletions_are_paused(store, triggers):
     store.tree.exists.return_value = object()
     note = "a is short of space, but deletions are paused until 'bkctl gc resume --deletions'"
