@@ -109,8 +109,8 @@ upstream-tests: needs-upstream-tests native ## run Apache BookKeeper's own tests
 pulsar: $(if $(RELEASES),maven,needs-pulsar) ## run Pulsar brokers on bkctl bookies with injected faults, about 30 minutes for each release: RELEASES=4.2,5.0 WORLDS=v2-3/3/2,mixed
 	$(BIN)/python -m tests.pulsar $(if $(RELEASES),--releases $(RELEASES)) $(if $(WORLDS),--worlds $(WORLDS))
 
-availability: needs-availability native ## compare availability with Apache's bookies under the same faults; resumable: ROWS='takeover,*zk-pause' AGAIN=1 PUBLISH=1
-	$(BIN)/python -m tests.availability $(if $(ROWS),--rows '$(ROWS)') $(if $(AGAIN),--again) $(if $(PUBLISH),--publish)
+availability: needs-availability native ## compare availability with Apache's bookies under the same faults; resumable: ROWS='takeover,*zk-pause' AGAIN=1
+	$(BIN)/python -m tests.availability $(if $(ROWS),--rows '$(ROWS)') $(if $(AGAIN),--again)
 
 pulsar-migration: needs-pulsar-migration ## migrate a loaded Pulsar 5.0 cluster from ZooKeeper to a test double of Oxia, or to a real one: OXIA=PATH
 	OXIA="$(OXIA)" $(BIN)/python -m tests.pulsar.migration
@@ -181,7 +181,7 @@ lint: needs-lint native $(LINTED) ## check compiler warnings, formatting, lint r
 
 check: lint test ## lint, and run the default tier
 
-faults-page: $(READY) ## docs/guarantees.md from the cases in tests/faults and the results in tests/availability
+faults-page: $(READY) ## docs/guarantees.md from the cases in tests/faults
 	$(BIN)/python -m tools.pages.guarantees
 
 changes-page: $(READY) ## docs/reference/changes.md from the table in tests/unit/cli/changing_commands.py

@@ -1,5 +1,11 @@
 """Runs the same events on Apache's and bkctl's bookies, and exits with 1 if bkctl's are less available.
 
+Both clusters run at the same time, and share three ZooKeeper servers. The Java client uses protocol v3 and
+quorums of 3/3/2, and Pulsar's managed-ledger library v2 and 2/2/2, both with timeouts of 30 s. A failed
+operation is retried and counts once. Its stall lasts from the first attempt to the success.
+
+In the row `a+b` the events overlap, and in `a/b` the second follows the first.
+
 The results are kept for each state of the sources, so a second call resumes an interrupted one.
 """
 
@@ -16,8 +22,8 @@ from itertools import groupby
 from pathlib import Path
 
 from tests.availability.clusters import running_clusters
+from tests.availability.events import EVENTS
 from tests.availability.results import (
-    PUBLISHED,
     Run,
     load,
     needs_another_run,
@@ -36,7 +42,7 @@ _ROOT = _HERE.parents[1]
 
 
 def _parse_arguments() -> argparse.Namespace:
-    parser = argparse.ArgumentParser(prog="python -m tests.availability", description=__doc__)
+    parser = argparse.ArgumentParser(prog="python -m tests.availability", description=__doc__, epilog="events:\n" + "\n".join(f"  {event.name:14}{event.description}" for event in EVENTS), formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument(
         "--rows", default="*", help="names or patterns, such as 'takeover,*zk-pause'; default: all"
     )
@@ -44,7 +50,6 @@ def _parse_arguments() -> argparse.Namespace:
     parser.add_argument(
         "--checkout", type=Path, help="test the bookies of another checkout, which has a .venv"
     )
-    parser.add_argument("--publish", action="store_true", help="store the results for `make faults-page`")
     arguments = parser.parse_args()
     patterns = arguments.rows.split(",")
     for pattern in patterns:
@@ -59,7 +64,7 @@ def _parse_arguments() -> argparse.Namespace:
 
 def _results_path(checkout: Path) -> Path:
     """Return the file of results for the current sources of the bookie and of this suite."""
-    digest = digest_of(checkout / "bkctl", _HERE, without={PUBLISHED.name})
+    digest = digest_of(checkout / "bkctl", _HERE)
     directory = _ROOT / ".cache" / "availability" / digest
     directory.mkdir(parents=True, exist_ok=True)
     return directory / "results.json"
@@ -106,8 +111,6 @@ def main() -> int:
     print(f"Apache BookKeeper / bkctl; the details are in {path}")
     for name, runs in selected.items():
         print(_describe(name, runs))
-    if arguments.publish:
-        save(PUBLISHED, load(PUBLISHED) | selected)
     return 1 if any(regressions(name, runs) for name, runs in selected.items()) else 0
 
 

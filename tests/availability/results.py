@@ -6,7 +6,6 @@ from statistics import median
 from typing import Any
 
 APACHE, BKCTL = "apache", "bkctl"
-PUBLISHED = Path(__file__).with_name("results.json")
 
 # The Java client waits this long before it reads from another replica, so its random choice of the first
 # replica alone can change a stall by this much.
