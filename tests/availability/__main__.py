@@ -42,7 +42,12 @@ _ROOT = _HERE.parents[1]
 
 
 def _parse_arguments() -> argparse.Namespace:
-    parser = argparse.ArgumentParser(prog="python -m tests.availability", description=__doc__, epilog="events:\n" + "\n".join(f"  {event.name:14}{event.description}" for event in EVENTS), formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser = argparse.ArgumentParser(
+        prog="python -m tests.availability",
+        description=__doc__,
+        epilog="events:\n" + "\n".join(f"  {event.name:14}{event.description}" for event in EVENTS),
+        formatter_class=argparse.RawDescriptionHelpFormatter,
+    )
     parser.add_argument(
         "--rows", default="*", help="names or patterns, such as 'takeover,*zk-pause'; default: all"
     )

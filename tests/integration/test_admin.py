@@ -156,7 +156,12 @@ def test_an_operator_steers_a_bookie(tmp_path: Path) -> None:
         assert bookie.process is not None
         assert told["pid"] == bookie.process.pid
         settings = {setting["key"]: setting for setting in told["settings"]}
-        assert settings["gcWaitTime"] == {"key": "gcWaitTime", "value": "600000", "origin": "command line"}
+        assert settings["gcWaitTime"] == {
+            "key": "gcWaitTime",
+            "value": "600000",
+            "origin": "command line",
+            "automatic": False,
+        }
         threshold = settings["majorCompactionThreshold"]
         assert (threshold["value"], threshold["automatic"]) == ("0.8", True)
         assert [d["kind"] for d in told["directories"]] == ["journal", "ledger"]

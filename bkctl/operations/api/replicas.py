@@ -453,5 +453,7 @@ class ReplicaOperations(AdminBase):
             each.bookie_id for each in moved if result.outcomes.get(each.ledger_id) is EvacuationOutcome.OK
         }
         if (collect_garbage or collect_if_short) and sources:
-            result.collecting = await free_moved_replicas(self._store, sources, self._admin_access, progress, everywhere=collect_garbage)
+            result.collecting = await free_moved_replicas(
+                self._store, sources, self._admin_access, progress, everywhere=collect_garbage
+            )
         return result

@@ -16,7 +16,14 @@ if TYPE_CHECKING:
     from bkctl.config.security import AccessSettings
     from bkctl.metadata.store import MetadataStore
 
-__all__ = ["ConfigReload", "SettingChange", "StatedSetting", "decode_settings", "reload_config", "state_settings"]
+__all__ = [
+    "ConfigReload",
+    "SettingChange",
+    "StatedSetting",
+    "decode_settings",
+    "reload_config",
+    "state_settings",
+]
 
 # With `auto`, a bookie never behaves as it does with the nominal value of these keys.
 _WITHOUT_START = ("compactionRate", "entryLocationCompactionInterval", "isForceGCAllowWhenNoSpace")
@@ -59,7 +66,8 @@ def decode_settings(description: "pb.Description") -> dict[str, StatedSetting]:
         return is_adaptive and each.origin == "default" and description.version.startswith("0.6.")
 
     return {
-        each.key: _state(each.key, each.value, each.origin, is_automatic(each)) for each in description.settings
+        each.key: _state(each.key, each.value, each.origin, is_automatic(each))
+        for each in description.settings
     }
 
 

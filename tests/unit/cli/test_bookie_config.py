@@ -108,7 +108,13 @@ def test_set_changes_a_file_and_keeps_its_mode_and_encoding(bkctl: Bkctl, conf: 
     conf.write_bytes("\ufeff# für alle\r\ngcWaitTime=900000\r\n".encode("utf-16-le"))
     conf.chmod(0o640)
     (item,) = run(bkctl, 0, "set", "gcWaitTime=800000", "-c", str(conf))
-    assert item == {"key": "gcWaitTime", "before": "900000", "value": "800000"}
+    assert item == {
+        "key": "gcWaitTime",
+        "before": "900000",
+        "value": "800000",
+        "automatic": False,
+        "before_automatic": False,
+    }
     assert conf.read_bytes().decode("utf-16") == "# für alle\r\ngcWaitTime=800000\r\n"
     assert conf.stat().st_mode & 0o777 == 0o640
 

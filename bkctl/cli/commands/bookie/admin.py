@@ -183,8 +183,7 @@ async def describe_running_bookie(store: "MetadataStore", bookie_id: BookieId) -
             "directories": [_directory(directory) for directory in description.directories],
             "disks": [asdict(disk) for disk in decode_disks(stats.gc)],
             "settings": [
-                {"key": key, "value": value, "origin": origin} | ({"automatic": True} if automatic else {})
-                for key, (value, origin, automatic) in decode_settings(description).items()
+                {"key": key, **setting._asdict()} for key, setting in decode_settings(description).items()
             ],
         },
     }

@@ -104,8 +104,8 @@ def get(
                 "origin": found[key].origin,
                 "default": defaults[key].value if key in defaults else None,
                 "effect": texts.get(names.get(key, "")),
-"automatic": found[key].automatic,
-"default_automatic": defaults.get(key, _UNKNOWN).automatic,
+                "automatic": found[key].automatic,
+                "default_automatic": defaults.get(key, _UNKNOWN).automatic,
             }
             for key in keys or found
         ),

@@ -7,6 +7,7 @@ import sys
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 
@@ -235,6 +236,20 @@ async def test_a_loss_needs_the_lost_bookie_declared_and_an_unchanged_ledger(clu
         assert list((await admin.accept_loss(plan)).entries) == [4]
         assert "b" not in await members(admin, 1)
         assert not (await admin.plan_loss_acceptance(1)).loss
+
+
+@pytest.mark.parametrize("operation", ["rebalance", "recover"])
+@pytest.mark.parametrize(("option", "everywhere"), [("collect_garbage", True), ("collect_if_short", False)])
+async def test_only_collect_garbage_frees_every_source(cluster, operation, option, everywhere):
+    async with await BookKeeperAdmin.connect(cluster.uri) as admin:
+        with patch("bkctl.operations.bookies.gc.free_moved_replicas") as free:
+            if operation == "recover":
+                await admin.recover_bookies(await admin.plan_recovery("b"), **{option: True})
+            else:
+                cluster.write_metadata(1, None)
+                cluster["a"].free_bytes = 1 << 20
+                await admin.rebalance(await admin.plan_rebalance(max_skew=0.05), **{option: True})
+    assert free.await_args.kwargs == {"everywhere": everywhere}
 
 
 async def test_a_stale_rebalance_plan_skips_a_ledger_that_is_under_replicated_now(
