@@ -117,9 +117,9 @@ class ClientSettings(AccessSettings):
     read_ahead_batches: int = 4
     """The number of batches that are read ahead while iterating over entries.
 
-    For any entry sizes, the read-ahead holds at most five times this many batches of `read_batch_bytes`, and
-    this many single entries plus two. Fewer are read on a narrow link. If responses take 10 ms or more, the
-    number grows as far as the measured rate requires, up to eightfold.
+    Fewer are read on a narrow link, and up to eight times as many if responses take 10 ms or more. Each batch
+    accounts for at most five times `read_batch_bytes` of memory and one further entry, and the reader holds
+    up to two more entries.
     """
 
     placement_policy: str = RACK_AWARE

@@ -177,9 +177,11 @@ class BookieSettings(SecuritySettings):
     """The lowest level to log: `debug`, `info`, `warning` or `error`. `BKCTL_LOG_LEVEL` overrides it."""
 
     journal_size_mib_max: int = _setting("journalMaxSizeMB", 2048, low=1)
-    """The size in MiB at which a journal file is rolled. It is rolled earlier on a small or filling disk."""
+    """The size in MiB at which a journal file is rolled. It is rolled earlier on a small or filling disk, and
+    at `logSizeLimit` if it can become an entry log.
+    """
     journal_preallocate_mib: int = _setting("journalPreAllocSizeMB", 16, low=1, high=1024)
-    """The step in MiB by which journal files are preallocated."""
+    """The step in MiB by which journal files are preallocated. It is smaller on a small disk."""
     journal_backups_max: int = _setting("journalMaxBackups", 5, low=0)
     """The number of old journal files that are kept after they are no longer needed, if there is space."""
     journal_alignment_bytes: int = _setting("journalAlignmentSize", 512, low=512, high=1 << 20)
@@ -197,7 +199,8 @@ class BookieSettings(SecuritySettings):
     """`true` has the same effect as `journalMaxGroupWaitMSec=0`."""
     journal_piece_bytes_min: int = _setting("bkctl.journalPieceBytesMin", 32768, low=0)
     """Entries stay in the journal file, which becomes an entry log, if they arrive in contiguous pieces of at
-    least this many bytes. 0: entries are always copied.
+    least this many bytes. This requires one journal and one ledger directory on the same file system. 0:
+    entries are always copied.
     """
     journal_skip_invalid: bool = _setting("skipReplayJournalInvalidRecord", False)
     """Start even if the journal is corrupt. Its ledgers are put in limbo, and reads of possibly lost entries
@@ -205,8 +208,9 @@ class BookieSettings(SecuritySettings):
     """
 
     write_cache_mib: int | Auto[int] = _setting("dbStorage_writeCacheMaxSizeMb", Auto(2 * _ARENA_MIB), low=4)
-    """The write cache in MiB, for all ledger directories together. `auto`: 24 per
-    directory, which grows within the [memory budget](../admin/sizing.md#memory) while a disk is behind.
+    """The write cache in MiB, for all ledger directories together. `auto`: 24 per directory, more with a
+    large `nettyMaxFrameSizeBytes`, and less with a small [memory budget](../admin/sizing.md#memory). It grows
+    within that budget while a disk is behind.
     """
     read_cache_mib: int | Auto[int] = _setting("dbStorage_readAheadCacheMaxSizeMb", Auto(64), low=1)
     """The read cache in MiB, for all ledger directories together. `auto`: 64, or less with a small memory
@@ -219,7 +223,9 @@ class BookieSettings(SecuritySettings):
     throttle_ms_max: int = _setting("dbStorage_maxThrottleTimeMs", 10_000, low=0)
     """Has no effect: an add waits until the write cache has capacity."""
     entry_log_bytes_max: int = _setting("logSizeLimit", 1 << 30, low=4096, high=1 << 30)
-    """The size in bytes at which an entry log is rolled; at most 1/64 of its disk."""
+    """The size in bytes at which an entry log is rolled. It is rolled earlier if it would exceed 1/128 of a
+    large disk, or 1/64 of a small one.
+    """
     flush_interval_ms: int = _setting("flushInterval", 10_000, low=1, reloadable=True)
     """The maximum interval in ms between flushes of the write cache."""
 
@@ -271,7 +277,7 @@ class BookieSettings(SecuritySettings):
     force_read_only: bool = _setting("forceReadOnlyBookie", False)
     """Keep the bookie read-only, regardless of the state of its disks."""
     disk_usage_max: float = _setting("diskUsageThreshold", 0.95, low=0.01, high=0.9999, reloadable=True)
-    """A directory whose disk usage exceeds this fraction accepts no adds."""
+    """A ledger or index directory whose disk usage exceeds this fraction accepts no adds."""
     disk_usage_warn: float = _setting("diskUsageWarnThreshold", 0.90, low=0.01, high=0.9999, reloadable=True)
     """The disk usage above which a directory is almost full."""
     disk_usage_low: float = _setting("diskUsageLwmThreshold", -1.0, high=0.9999, reloadable=True)
@@ -285,9 +291,9 @@ class BookieSettings(SecuritySettings):
     entries fit. It never makes the bookie read-only.
     """
     reserve_file_bytes: int = _setting("bkctl.reserveFileBytes", -1, low=-1)
-    """Size of the file in each ledger and index directory that the garbage collector deletes when the disk is
-    too full to record a deletion; at most an eighth of the disk. -1: the directory's share of the write cache
-    and 8 MiB. 0: no file.
+    """The size of a reserve file in each ledger and index directory, at most an eighth of the disk. The
+    garbage collector deletes it if the disk is too full to record a deletion. -1: the directory's share of
+    the write cache plus 8 MiB. 0: no file.
     """
     shared_disk: bool = _setting("bkctl.sharedDisk", False)
     """Leave other programs' files out of the disk usage: a disk's size is then the bookie's own files plus
@@ -333,9 +339,9 @@ class BookieSettings(SecuritySettings):
     gc_forced_when_full: bool | Auto[bool] = _setting(
         "isForceGCAllowWhenNoSpace", Auto(False), reloadable=True
     )
-    """`false`: major compactions pause above `diskUsageWarnThreshold`, and minor ones
-    above `diskUsageThreshold`. `true`: above the former, ignore `gcWaitTime` and the compaction intervals.
-    `auto`: compactions continue as long as their output fits, and fixed intervals apply.
+    """Whether compactions run on an almost full disk. `auto`: they do, as long as their output fits. `true`:
+    above `diskUsageWarnThreshold`, they also ignore a fixed `gcWaitTime` and fixed compaction intervals.
+    `false`: major ones pause above that threshold, and minor ones above `diskUsageThreshold`.
     """
     minor_compaction_ratio: float = _setting("minorCompactionThreshold", 0.2, high=1, reloadable=True)
     """Minor compactions rewrite entry logs with a smaller fraction of live data. 0 or less disables them."""
@@ -343,7 +349,7 @@ class BookieSettings(SecuritySettings):
         "minorCompactionInterval", Auto(3600), reloadable=True
     )
     """The interval in seconds between minor compactions, at least `gcWaitTime`. 0 or less disables them.
-    `auto`: one hour, and at once on a filling disk.
+    `auto`: one hour, and at once on a filling disk, unless their duration is limited.
     """
     minor_compaction_ms_max: int = _setting("minorCompactionMaxTimeMillis", -1, reloadable=True)
     """The maximum duration of a minor compaction in ms. -1: unlimited."""
@@ -356,25 +362,27 @@ class BookieSettings(SecuritySettings):
     major_compaction_interval_s: int | Auto[int] = _setting(
         "majorCompactionInterval", Auto(86_400), reloadable=True
     )
-    """The interval in seconds between major compactions, which must be above `minorCompactionInterval`.
-    `auto`: one day, and at once on a filling disk, unless the next key limits their duration.
+    """The interval in seconds between major compactions, which must be above `minorCompactionInterval`. 0 or
+    less disables them. `auto`: one day, and at once on a filling disk, unless their duration is limited.
     """
     major_compaction_ms_max: int = _setting("majorCompactionMaxTimeMillis", -1, reloadable=True)
     """The maximum duration of a major compaction in ms. -1: unlimited."""
     compaction_forced_allowed: bool = _setting("forceAllowCompaction", False, reloadable=True)
     """Allow `bkctl gc run` to compact even if periodic compactions are disabled."""
     compaction_of_small_logs: bool = _setting("useTargetEntryLogSizeForGc", False, reloadable=True)
-    """Also merge small entry logs, by computing their usage as a fraction of `logSizeLimit`."""
+    """Compute an entry log's usage as a fraction of a full log, and merge logs below 1/4 of that size.
+    `false`: merge only those below 1/16.
+    """
     compaction_rate: int | Auto[int] = _setting("compactionRate", Auto(1000), low=1, reloadable=True)
-    """The number of entries per second that a compaction copies. `auto`: no limit.
-    In any case, a compaction yields to clients, but less so as its disk fills.
+    """The maximum number of entries per second that a compaction copies. `auto`: no limit. In any case, a
+    compaction yields to clients, but less so as its disk fills.
     """
     compaction_entries_per_s: int = _setting(
         "compactionRateByEntries", 0, low=0, words={AUTO: "0"}, reloadable=True
     )
     """Overrides `compactionRate`, unless it is 0 or `auto`."""
     compaction_bytes_per_s: int = _setting("compactionRateByBytes", 1_000_000, low=1, reloadable=True)
-    """The bytes per second that a compaction copies, with `isThrottleByBytes`."""
+    """The maximum bytes per second that a compaction copies. It applies only with `isThrottleByBytes`."""
     compaction_by_bytes: bool = _setting("isThrottleByBytes", False, reloadable=True)
     """Throttle compactions by bytes instead of by entries."""
     index_compaction_interval_s: int | Auto[int] = _setting(
@@ -399,9 +407,9 @@ class BookieSettings(SecuritySettings):
     or less: never.
     """
     replicas_check_interval_s: int = _setting("auditorReplicasCheckInterval", 0, reloadable=True)
-    """An alternative key for the interval of the same check, in seconds. The shorter interval applies."""
+    """An alternative to `auditorPeriodicCheckInterval`, in seconds. The shorter positive one applies."""
     check_percent: int = _setting("auditorLedgerVerificationPercentage", 0, low=0, high=100)
-    """The percentage of entries that this check also reads, to detect corruption. Some entries on Apache
+    """The percentage of entries that the auditor also reads, to detect corruption. Some entries on Apache
     BookKeeper's bookies are always read, because most of those bookies cannot list their entries.
     """
     placement_check_interval_s: int = _setting(

@@ -179,7 +179,7 @@ class PlacementKeys(AccessSettings):
     rack_script: str = setting("networkTopologyScriptFileName", "")
     """A program that receives IP addresses and prints a location for each. Empty: Pulsar's mapping."""
     rack_script_args_max: int = setting("networkTopologyScriptNumberArgs", 100)
-    """The maximum number of addresses in one call."""
+    """The maximum number of addresses in one call of the topology script."""
     min_racks: int = setting("minNumRacksPerWriteQuorum", 2)
     """The replicas of an entry span this many racks, or as many as there are."""
     enforce_min_racks: bool = setting("enforceMinNumRacksPerWriteQuorum", False)
@@ -199,13 +199,13 @@ class PlacementKeys(AccessSettings):
     allow_shared_hosts: bool = setting("bkctl.allowSharedHosts", False)
     """For development: ignore which bookies share a host, so that it may get all replicas of an entry."""
     weighted_by_disk: bool = setting("diskWeightBasedPlacementEnabled", False)
-    """Choose bookies in proportion to their free disk space."""
+    """Choose bookies in proportion to their usable space."""
     weight_multiple_max: int = setting("bookieMaxMultipleForWeightBasedPlacement", 3)
     """Limits a bookie's weight to this multiple of the median. 0: no limit."""
     isolation_groups: tuple[str, ...] = setting("isolationBookieGroups", ())
     """The groups of Pulsar's mapping that store ledgers whose metadata names no groups. Empty: any bookie."""
     secondary_isolation_groups: tuple[str, ...] = setting("secondaryIsolationBookieGroups", ())
-    """The groups to use when those have too few writable bookies."""
+    """The groups to use when `isolationBookieGroups` have too few writable bookies."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

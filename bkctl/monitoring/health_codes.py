@@ -500,8 +500,9 @@ _ALL = (
     Explanation(
         "LEDGERS_PARTIALLY_SEEN",
         Severity.WARNING,
-        "Only some of the ledgers were checked, because time ran out (information) or the metadata store "
-        "failed (warning). The next check continues with the others, and --timeout allows more time.",
+        "Only some of the ledgers or streams were checked, because time ran out (information) or the "
+        "metadata store failed (warning). The next check continues with the other ledgers, and --timeout "
+        "allows more time.",
         "bkctl health --timeout 120",
     ),
     Explanation(

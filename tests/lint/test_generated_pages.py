@@ -53,3 +53,10 @@ def test_every_setting_has_a_description() -> None:
         **setting_descriptions(ClientSettings),
     }
     assert [name for name, text in texts.items() if not text] == []
+
+
+def test_the_reference_names_every_key_and_argument() -> None:
+    keys = [each.metadata["key"] for each in fields(BookieSettings) if each.metadata]
+    arguments = [each.name for each in fields(ClientSettings)]
+    text = settings.PAGE.read_text()
+    assert [name for name in keys + arguments if f"| `{name}` |" not in text] == []

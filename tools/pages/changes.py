@@ -1,25 +1,28 @@
 """Generates the tables of docs/reference/changes.md (`make changes-page`)."""
 
 from tests.unit.cli.changing_commands import OTHERS, ROWS
-from tests.unit.cli.declared_traits import PREVIEWED
 from tools.pages.markdown import DOCS, table, update_page
 
 PAGE = DOCS / "reference/changes.md"
 
-_HEADINGS = ["Command", "Preview", "State after a kill"]
+_ATOMIC = "unchanged or complete"
 
 
 def parts() -> dict[str, str]:
     """Return the table of the commands that change metadata, and that of the others."""
-    metadata = [[*_cells(name, row.left), row.undo.text] for name, row in sorted(ROWS.items())]
+    metadata = [[f"`{name}`", row.left or _ATOMIC, row.undo.text] for name, row in sorted(ROWS.items())]
+    by_state: dict[str, list[str]] = {}
+    for name, other in OTHERS.items():
+        by_state.setdefault(other.left or _ATOMIC, []).append(name)
+    others = [[_listed(names), state] for state, names in by_state.items()]
     return {
-        "metadata": table([*_HEADINGS, "`undo` restores"], metadata),
-        "others": table(_HEADINGS, [_cells(name, other.left) for name, other in OTHERS.items()]),
+        "metadata": table(["Command", "State after a kill", "`undo` restores"], metadata),
+        "others": table(["Commands", "State after a kill"], others),
     }
 
 
-def _cells(name: str, after_kill: str) -> list[str]:
-    return [f"`{name}`", "`--dry-run`" if name in PREVIEWED else "", after_kill or "unchanged or complete"]
+def _listed(names: list[str]) -> str:
+    return ", ".join(f"`{name}`" for name in sorted(names))
 
 
 if __name__ == "__main__":

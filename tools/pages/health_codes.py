@@ -17,9 +17,9 @@ SECTIONS = {
         "[Troubleshooting](troubleshooting.md)": [
             "BOOKIE_UNREACHABLE",
             "BOOKIE_READONLY",
-            "NO_BOOKIE_REACHABLE",
             "NO_WRITABLE_BOOKIE",
         ],
+        "[Remote access](remote-access.md)": ["NO_BOOKIE_REACHABLE"],
         "[Add a bookie](maintenance.md#add-a-bookie)": ["TOO_FEW_WRITABLE"],
         "[A bookie's address leads to another bookie]"
         "(troubleshooting.md#a-bookies-address-leads-to-another-bookie)": ["BOOKIE_IDENTITY_MISMATCH"],
@@ -41,8 +41,8 @@ SECTIONS = {
         "[If space does not return](troubleshooting.md#if-space-does-not-return)": [
             "GC_BLOCKED",
             "GC_PAUSED",
-            "DELETIONS_PAUSED",
         ],
+        "[How long undo works](backup.md#how-long-undo-works)": ["DELETIONS_PAUSED"],
         "[Garbage collection](sizing.md#garbage-collection)": ["GC_FAILED", "ENTRY_LOGS_KEPT"],
     },
     "Failed and slow disks": {
@@ -117,12 +117,12 @@ def _entry(explanation: Explanation, runbook: str) -> str:
     # An asterisk in a file name would start an emphasis.
     meaning = re.sub(r"[\w-]+\*", r"`\g<0>`", explanation.meaning)
     link = runbook.replace("](", "](../admin/").replace("../admin/../", "../")
-    facts = [f"- Severity: {explanation.severity.value}"]
+    facts = [f"Severity: **{explanation.severity.value}**."]
     if "--explain" not in explanation.next_command:  # that command would only repeat this entry
-        facts.append(f"- Next command: `{explanation.next_for('')}`")
-    facts.append(f"- Runbook: {link}")
+        facts.append(f"Next: `{explanation.next_for('')}`.")
+    facts.append(f"Runbook: {link}.")
     text = fill(meaning, _WIDTH, break_long_words=False, break_on_hyphens=False)
-    return "\n".join([f"### {explanation.code}", "", text, "", *facts, ""])
+    return "\n".join([f"### {explanation.code}", "", text, "", " ".join(facts), ""])
 
 
 def parts() -> dict[str, str]:

@@ -1,6 +1,7 @@
 """Generates the tables of docs/reference/settings.md from the settings in the code (`make settings`)."""
 
 from dataclasses import Field, fields
+from itertools import compress
 from textwrap import fill
 from typing import Any
 
@@ -9,6 +10,7 @@ from bkctl.client.settings import ClientSettings
 from bkctl.config import upstream_keys
 from bkctl.config.bookie import BookieSettings
 from bkctl.config.fields import Auto
+from bkctl.config.security import CLIENT_KEYS
 from tools.pages.markdown import DOCS, table, update_page
 
 PAGE = DOCS / "reference/settings.md"
@@ -28,11 +30,22 @@ _SECTIONS = {  # by the first key of each
     "clientAuthProviderFactoryClass": "SASL authentication",
     "tlsProviderFactoryClass": "TLS",
     "zkEnableSecurity": "Access to ZooKeeper",
+    "bkctl.oxiaTls": "Access to Oxia",
     "bkctl.adminToken": "Credentials for admin services",
     "clientKeyStore": "The bookie's internal client",
     "bkctl.tlsRequired": "Authentication and authorization",
     "httpServerKeyStorePath": "Protection of the admin services",
 }
+
+_HEADINGS = ["Key", "Argument", "Default", "Bounds", "Reload", "Effect"]
+
+# The library's arguments that are described only in the row of their key. Its policy accepts other values.
+_SHARED = {
+    argument.name
+    for argument in fields(ClientSettings)
+    for key in CLIENT_KEYS
+    if (argument.name, argument.default) == (key.name, key.default)
+} - {"placement_policy"}
 
 
 def parts() -> dict[str, str]:
@@ -59,16 +72,19 @@ def _bookie_tables() -> dict[str, str]:
         rows.append(
             [
                 f"`{key}`",
+                f"`{setting.name}`" if setting.name in _SHARED else "",
                 _default(setting.name, setting.default),
                 bounds,
                 "yes" if setting.metadata["reloadable"] else "",
                 texts[setting.name],
             ]
         )
-    return {
-        title: table(["Key", "Default", "Bounds", "Reload", "Effect"], rows)
-        for title, rows in sections.items()
-    }
+    return {title: _table_without_empty_columns(rows) for title, rows in sections.items()}
+
+
+def _table_without_empty_columns(rows: list[list[str]]) -> str:
+    used = [any(column) for column in zip(*rows, strict=True)]
+    return table([*compress(_HEADINGS, used)], [[*compress(row, used)] for row in rows])
 
 
 def _other_keys_table() -> str:
@@ -84,19 +100,16 @@ def _other_keys_table() -> str:
 def _client_table() -> str:
     texts = setting_descriptions(ClientSettings, links=True)
     rows = [
-        (f"`{setting.name}`", _default(setting.name, setting.default), texts[setting.name] + _key(setting))
+        (f"`{setting.name}`", _default(setting.name, setting.default), texts[setting.name])
         for setting in _own_first(ClientSettings)
+        if setting.name not in _SHARED
     ]
-    return table(["Name", "Default", "Effect"], rows)
+    return table(["Argument", "Default", "Effect"], rows)
 
 
 def _own_first(settings: type) -> list[Field[Any]]:
     """Return the fields, with those that bookies and clients have in common at the end."""
     return sorted(fields(settings), key=lambda each: each.name not in settings.__annotations__)
-
-
-def _key(setting: Field[Any]) -> str:
-    return f" ({setting.metadata['key']})" if setting.metadata else ""
 
 
 def _bounds(low: float | None, high: float | None) -> str:

@@ -25,11 +25,11 @@ class Undo:
 
 MADE = Undo("", kept=False)
 ALL = Undo("everything")
-LEDGERS = Undo("the ledgers, until bookies collect their entries")
+LEDGERS = Undo("the ledgers, within the grace period")
 COOKIE = Undo("the cookie, but not the files")
 CLOSED = Undo("nothing: a ledger stays closed", "cannot be reverted")
 GIVEN_UP = Undo("nothing: an accepted loss is final", "cannot be reverted")
-UNCOLLECTED = Undo("everything, until the old bookies have collected their garbage")
+UNCOLLECTED = Undo("everything, within the grace period")
 NAMED = Undo("the old bookie, if it is running and still has the replicas", "is not registered")
 
 
@@ -166,11 +166,11 @@ ROWS = {
     "ledger delete": Row("1 3 --confirm 2", ASKS, LEDGERS, _PART, over=9),
     "log write": Row("orders {work}/entries --entry-per file", left="an open segment", makes=True),
     "log recover": Row("orders", left="an open segment", before=killed_stream_writer),
-    "log truncate": Row("orders --before 2,0,0 --confirm orders", "--dry-run", ALL, _PART),
+    "log truncate": Row("orders --before 2,0,0 --confirm orders", "--dry-run", UNCOLLECTED, _PART),
     "log subscribers": Row("orders --forget me --yes", ASKS, ALL),
     "log bind": Row("/other"),
     "log create": Row("a b/c", left=_PART),
-    "log delete": Row("orders --confirm orders", ASKS, ALL, _PART, over=3),
+    "log delete": Row("orders --confirm orders", ASKS, UNCOLLECTED, _PART, over=3),
     "cookie create": Row("f --file {work}/f.cookie", before=after("cookie delete f --yes")),
     "cookie update": Row("f --file {work}/other.cookie --yes", ASKS, ALL),
     "cookie delete": Row("f --yes", ASKS, ALL),
