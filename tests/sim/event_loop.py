@@ -67,7 +67,8 @@ def _switch_to(loop: Any, task: Any = None, hooks: Any = None) -> tuple[Any, Any
     asyncio._set_running_loop(loop)
     if task:
         asyncio._enter_task(loop, task)
-    outer_hooks = sys.get_asyncgen_hooks()
+    # The garbage collector does not track the returned object, so a cycle through it would never be freed.
+    outer_hooks = tuple(sys.get_asyncgen_hooks())
     sys.set_asyncgen_hooks(*(hooks or (None, loop.close_generator)))
     return outer_loop, outer_task, outer_hooks
 

@@ -1,6 +1,11 @@
-"""Checks that the event loops of simulated processes can be nested."""
+"""Checks that the event loops of simulated processes can be nested, and are freed."""
 
 import asyncio
+import gc
+import sys
+import weakref
+
+import pytest
 
 from tests.sim.event_loop import SimLoop
 from tests.sim.world import S, World
@@ -20,3 +25,17 @@ def test_a_task_can_terminate_another_process():
     killer.end()
     assert killing.result() is killing
     assert sleeping.cancelled()
+
+
+@pytest.mark.system
+def test_a_world_is_freed_although_it_refers_to_a_frame_of_its_run():
+    def run():
+        world = World(0)
+        with SimLoop(world).running():
+            loop = SimLoop(world)
+            loop.post_event(lambda: setattr(loop, "frame", sys._getframe()))  # as a traceback does
+        return weakref.ref(loop)
+
+    loop = run()
+    gc.collect()
+    assert loop() is None
