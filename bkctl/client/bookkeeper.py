@@ -17,7 +17,7 @@ from collections.abc import Awaitable, Callable, Collection, Mapping
 from contextlib import AbstractContextManager, nullcontext
 from functools import partial
 from types import TracebackType
-from typing import TYPE_CHECKING, Self, TypedDict, TypeVar, Unpack
+from typing import TYPE_CHECKING, ForwardRef, Self, TypedDict, TypeVar, Unpack
 from weakref import WeakSet
 
 from bkctl.client.arguments import (
@@ -75,6 +75,11 @@ if TYPE_CHECKING:
     from bkctl.client.reused_id import ReusedIds
     from bkctl.client.writer import LedgerWriter
     from bkctl.client.writer_adv import LedgerWriterAdv
+else:  # `get_type_hints` resolves these through the lazy exports of the package
+    import bkctl  # noqa: F401
+
+    LedgerWriter = ForwardRef("bkctl.client.LedgerWriter")
+    LedgerWriterAdv = ForwardRef("bkctl.client.LedgerWriterAdv")
 
 _CREATOR_TOKENS = (1 << 63) - 2
 

@@ -4,6 +4,7 @@ import inspect
 import subprocess
 import sys
 from dataclasses import fields
+from importlib import import_module
 from typing import get_type_hints
 
 import pytest
@@ -41,3 +42,14 @@ def test_no_repr_shows_a_password() -> None:
     settings = ClientSettings(zk_key_store_password="hunter2", zk_trust_store_password="hunter2")
     for value in LedgerMetadata(1, 1, 1, (), password=b"hunter2"), LedgerShape(password=b"hunter2"), settings:
         assert "hunter2" not in repr(value)
+
+
+@pytest.mark.parametrize("package", ["bkctl.client", "bkctl.streams", "bkctl.testing"])
+def test_the_annotations_of_public_callables_resolve(package: str) -> None:
+    module = import_module(package)
+    for exported in filter(inspect.isclass, (getattr(module, name) for name in module.__all__)):
+        get_type_hints(exported)
+        for name, member in inspect.getmembers(exported, inspect.isroutine):
+            if name == "__init__" or not name.startswith("_"):
+                get_type_hints(member)
+    assert get_type_hints(BookKeeper.create_ledger)["return"] is bkctl.client.LedgerWriter
