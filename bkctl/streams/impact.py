@@ -1,6 +1,7 @@
 """Counts what a truncation or deletion destroys, in total and for each subscriber."""
 
 import asyncio
+import math
 from collections.abc import Sequence
 from typing import NamedTuple
 
@@ -47,24 +48,32 @@ class Impact(NamedTuple):
 
 
 async def impact_of(
-    positions: Positions, segments: Sequence[LogSegment], subscribers: Sequence[Subscriber], end: Dlsn
+    positions: Positions,
+    segments: Sequence[LogSegment],
+    subscribers: Sequence[Subscriber],
+    end: Dlsn,
+    max_s: float = math.inf,
 ) -> Impact:
-    """Return the impact of removing the remaining records before `end`."""
+    """Return the impact of removing the remaining records before `end`. See `lookup_timeout` for `max_s`."""
     first = retained_from(segments)
     starts = [first, *(max(first, subscriber.position.following()) for subscriber in subscribers)]
-    records, *unread = await count_until(positions, segments, starts, end)
+    records, *unread = await count_until(positions, segments, starts, end, max_s)
     names = (subscriber.subscriber_id for subscriber in subscribers)
     return Impact(records, {name: count for name, count in zip(names, unread, strict=True) if count != 0})
 
 
 async def count_until(
-    positions: Positions, segments: Sequence[LogSegment], starts: Sequence[Dlsn], end: Dlsn
+    positions: Positions,
+    segments: Sequence[LogSegment],
+    starts: Sequence[Dlsn],
+    end: Dlsn,
+    max_s: float = math.inf,
 ) -> list[int | None]:
     """Return the number of records from each of `starts` up to `end`, or None where it is unknown."""
 
     async def before(position: Dlsn) -> int | None:
         try:
-            async with lookup_timeout(positions.client, _COUNT_TIMEOUT_S):
+            async with lookup_timeout(positions.client, _COUNT_TIMEOUT_S, max_s):
                 return await positions.records_before(segments, position)
         except (BookKeeperError, CorruptDataError, TimeoutError):
             return None

@@ -3,8 +3,11 @@
 import asyncio
 from contextlib import asynccontextmanager
 
+import click
 import pytest
 
+from bkctl.cli.commands.log.end_check import warn_if_unconfirmed
+from bkctl.cli.options import GlobalOptions
 from bkctl.errors import NoSuchLedgerOnMetadataServerError, RecordsGoneError
 from bkctl.formats.log_binding import Binding
 from bkctl.streams import Dlsn, Last, LedgerShape, LogNamespace
@@ -77,3 +80,18 @@ async def test_a_lookup_outlasts_its_limit_only_while_entries_arrive():
         with pytest.raises(TimeoutError):
             async with lookup_timeout(logs.client, 1):
                 await logs.positions("s").last()
+
+
+async def test_hung_distant_bookies_leave_most_of_a_short_timeout_to_the_command(capsys, monkeypatch):
+    async with distant_stream([]) as (cluster, logs):
+        writer = await logs.writer("s")
+        await writer.write(b"x")
+        for bookie in cluster.bookies.values():
+            bookie.silent = True
+        monkeypatch.setattr(type(logs.client.metadata.tree.pace), "round_trip_s", 0.2)
+        with click.Context(click.Command("show"), obj=GlobalOptions(timeout_s=3)):
+            async with asyncio.timeout(1.5):
+                assert await warn_if_unconfirmed(logs, None, "s") is None
+        assert "no response within 1 s" in capsys.readouterr().err
+        for bookie in cluster.bookies.values():
+            bookie.silent = False

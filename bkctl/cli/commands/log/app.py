@@ -10,7 +10,7 @@ import typer
 from bkctl.cli import confirm
 from bkctl.cli.app import CommandGroup
 from bkctl.cli.commands.log.checks import check_creation, check_stream_names, require_no_writer
-from bkctl.cli.commands.log.end_check import response_limit_s, warn_if_unconfirmed
+from bkctl.cli.commands.log.end_check import lookup_max_s, response_limit_s, warn_if_unconfirmed
 from bkctl.cli.commands.log.namespace import (
     NamespaceOption,
     StreamArgument,
@@ -253,7 +253,7 @@ async def _deletion_plan(namespace: str | None, stream: str) -> tuple[str, list[
             with precondition():
                 await require_no_writer(logs, stream)
         end = Dlsn(segments[-1].number + 1 if segments else 1, 0, 0)
-        impact = await impact_of(logs.positions(stream), segments, subscribers, end)
+        impact = await impact_of(logs.positions(stream), segments, subscribers, end, lookup_max_s())
         if await warn_if_unconfirmed(logs, namespace, stream) is not False:
             impact = impact.with_unconfirmed_end(subscribers)
     # Readers do not see the last entries of an open segment until a writer recovers it.
@@ -279,7 +279,7 @@ async def _list(namespace: str | None, directory: str) -> None:
     rows = RowWriter("LogList", _STREAM_COLUMNS, global_options(), stream=sys.stdout, empty="no streams")
     names_only = rows.needs_only("stream")
     from_metadata = [column.key for column in _STREAM_COLUMNS if column.key not in ("records", "error")]
-    counter = None if rows.needs_only(*from_metadata) else RecordCounter(response_limit_s())
+    counter = None if rows.needs_only(*from_metadata) else RecordCounter(response_limit_s(), lookup_max_s())
     async with namespace_to_read(namespace) as logs:
         async for names in logs.store.streams(directory):
             if names_only:

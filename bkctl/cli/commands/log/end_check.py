@@ -1,5 +1,6 @@
 """Warns that a stream may have more records than a command shows or counts."""
 
+import math
 import shlex
 from typing import TYPE_CHECKING
 
@@ -14,10 +15,14 @@ if TYPE_CHECKING:
 _RESPONSE_S = 4.0  # below a read's timeout, so that hung bookies are recognized here
 
 
+def lookup_max_s() -> float:
+    """Return the part of --timeout that one optional lookup may spend without progress."""
+    return (global_options().timeout_s or math.inf) / 3
+
+
 def response_limit_s() -> float:
     """Return how long a command waits for bookies if it can finish without them."""
-    timeout_s = global_options().timeout_s
-    return min(_RESPONSE_S, timeout_s / 3) if timeout_s else _RESPONSE_S
+    return min(_RESPONSE_S, lookup_max_s())
 
 
 async def warn_if_unconfirmed(
@@ -26,7 +31,7 @@ async def warn_if_unconfirmed(
     """Return whether the end is unconfirmed, or None if that is unknown. Both cases cause a warning."""
     limit_s = response_limit_s()
     try:
-        async with lookup_timeout(logs.client, limit_s):
+        async with lookup_timeout(logs.client, limit_s, lookup_max_s()):
             end = await logs.positions(stream).unconfirmed_end(wait_ms=limit_s / 2 * 1000)
     except (BkctlError, TimeoutError) as error:
         reason = str(error) or f"no response within {limit_s:.2g} s"

@@ -8,7 +8,7 @@ import typer
 
 from bkctl.cli import confirm
 from bkctl.cli.commands.log.app import STREAMS_AT_ONCE, segment_row
-from bkctl.cli.commands.log.end_check import response_limit_s, warn_if_unconfirmed
+from bkctl.cli.commands.log.end_check import lookup_max_s, response_limit_s, warn_if_unconfirmed
 from bkctl.cli.commands.log.namespace import (
     NamespaceOption,
     StreamArgument,
@@ -152,7 +152,9 @@ async def _plan_truncation(
         after = after_truncation(segments, end)
         # Records that are written, or whose segment is completed, while the prompt waits are not in the plan.
         end = retained_from(after)
-        impact = await impact_of(logs.positions(stream), segments, await upkeep.subscribers(), end)
+        impact = await impact_of(
+            logs.positions(stream), segments, await upkeep.subscribers(), end, lookup_max_s()
+        )
         return _TruncationPlan(end, removable(after), impact)
 
 
@@ -252,7 +254,7 @@ async def _warn_if_beyond_end(
 
     async def check(subscriber: "Subscriber") -> None:
         try:
-            async with lookup_timeout(logs.client, response_limit_s()):
+            async with lookup_timeout(logs.client, response_limit_s(), lookup_max_s()):
                 await end.require_reached(subscriber.position.following(), segments)
         except PositionBeyondEndError:
             beyond.append(subscriber)
@@ -329,7 +331,7 @@ async def _lags(logs: "LogNamespace", namespace: str | None, stream: str) -> lis
         return await positions.count_after(subscriber.position, last)
 
     starts = [subscriber.position.following() for subscriber in found]
-    losses = await count_until(positions, segments, starts, retained_from(segments))
+    losses = await count_until(positions, segments, starts, retained_from(segments), lookup_max_s())
     unconfirmed = await warn_if_unconfirmed(logs, namespace, stream)
     beyond = await _warn_if_beyond_end(logs, stream, found)
     lags = await map_concurrently(lag_of, found, _SUBSCRIBERS_AT_ONCE)

@@ -1,5 +1,6 @@
 """Counts the records of streams for `log list`, which must finish even if the bookies hang."""
 
+import math
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
@@ -16,8 +17,9 @@ _NO_RESPONSE = "the open segment was not counted, because bookies do not respond
 class RecordCounter:
     """Asks the bookies for the records of open segments, until the first timeout."""
 
-    def __init__(self, timeout_s: float) -> None:
+    def __init__(self, timeout_s: float, max_s: float = math.inf) -> None:
         self._timeout_s = timeout_s
+        self._max_s = max_s
         self._has_timed_out = False
 
     async def count(
@@ -27,7 +29,7 @@ class RecordCounter:
         if self._has_timed_out and not all(segment.completed for segment in segments):
             return None, _NO_RESPONSE
         try:
-            async with lookup_timeout(positions.client, self._timeout_s):
+            async with lookup_timeout(positions.client, self._timeout_s, self._max_s):
                 return await positions.count(segments), None
         except BkctlError as error:
             return None, str(error)
