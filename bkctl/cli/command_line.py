@@ -57,7 +57,7 @@ def _run(arguments: Sequence[str], options: GlobalOptions) -> int:
             message += f"; {lookup}"
         return _report(message, ExitCode.TIMED_OUT, "TimeoutError", options)
     except BkctlError as error:
-        return _report(f"{error}{next_step(error)}", exit_code_of(error), error_name(error), options)
+        return _report(_error_message(error, options), exit_code_of(error), error_name(error), options)
     except OSError as error:
         return _report(_os_message(error), ExitCode.FAILED, type(error).__name__, options)
 
@@ -108,6 +108,15 @@ def _report(message: str, code: int, kind: str, options: GlobalOptions) -> int:
         }
         sys.stderr.write(json.dumps(document) + "\n")
     return int(code)
+
+
+def _error_message(error: BkctlError, options: GlobalOptions) -> str:
+    message = f"{error}{next_step(error)}"
+    if not (options.selects_cluster and sys.stderr.isatty()):
+        return message
+    from bkctl.cli.suggestions import add_selection
+
+    return add_selection(message, options, root_command())
 
 
 def _usage_message(error: click.ClickException) -> str:

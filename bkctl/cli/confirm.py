@@ -38,7 +38,19 @@ def note(text: str, *, despite_quiet: bool = False) -> None:
 
         from bkctl.runtime.log_format import message_line
 
+        if sys.stderr.isatty():
+            text = with_selection(text)
         sys.stderr.write(message_line(sys.stderr, logging.INFO, one_line(text)))
+
+
+def with_selection(text: str) -> str:
+    """Make the commands that `text` suggests address the cluster that the command line has selected."""
+    running = click.get_current_context(silent=True)
+    if running is None or "bkctl " not in text or not global_options().selects_cluster:
+        return text
+    from bkctl.cli.suggestions import add_selection
+
+    return add_selection(text, global_options(), running.find_root().command)
 
 
 def preview(plan: str, changes: Iterable[str] = ()) -> None:

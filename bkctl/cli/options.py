@@ -80,6 +80,11 @@ class GlobalOptions:
     repeat_check: Callable[[], None] | None = None  # checks that id again; see `cli.cluster_check`
 
     @property
+    def selects_cluster(self) -> bool:
+        """Whether the command line itself names a cluster or a proxy."""
+        return not self.given.isdisjoint(("--context", "--metadata-uri", "--conf", "--proxy-url"))
+
+    @property
     def machine_readable_errors(self) -> bool:
         return self.output in (Output.JSON, Output.JSONL)
 

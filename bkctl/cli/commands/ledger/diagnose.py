@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from bkctl.cli.arguments import LedgerArgument, PasswordFile, parse_ledger_id, read_password
+from bkctl.cli.confirm import with_selection
 from bkctl.cli.context import metadata_uri
 from bkctl.cli.event_loop import run
 from bkctl.cli.exit_codes import ExitCode
@@ -85,7 +86,8 @@ def diagnose(
     facts = run(_facts(metadata_uri(), ledger_id, read_password(password_file), watch_s))
     found = _advise_start(facts, diagnosis.diagnose(facts))
     if global_options().output in (None, Output.TABLE, Output.WIDE) and not has_row_options():
-        sys.stdout.writelines(f"{line}\n" for line in _lines(facts, found))
+        for line in _lines(facts, found):
+            sys.stdout.write(f"{with_selection(line) if sys.stdout.isatty() else line}\n")
     else:
         emit("LedgerDiagnosis", [_row(facts, found)], _COLUMNS)
     if found.verdict in diagnosis.INTEGRITY_CODES:
