@@ -127,6 +127,7 @@ async def plan_decommission(
     others = frozenset(writable).difference(reserved, leaving)
     space = await SpaceCheck.start(client, leaving, others)
     await space.reserve_for_repairs(store)
+    await space.reserve_for_begun(client)
     hosts, of_all, open_ids = space.fit.hosts, AffectedLedgers(), array("q")
 
     def observe(ledger_id: LedgerId, metadata: LedgerMetadata) -> None:

@@ -294,6 +294,7 @@ async def preview_moves(
         space = await SpaceCheck.start(
             client, plan.bookies, {*await client.chooser.writable()} - plan.bookies
         )
+        await space.reserve_for_begun(client, plan.ledgers.sizes)
         with report_step(progress, "planning", len(plan.ledgers.sizes)) as update:
             done = 0
             async for group in client.metadata.ledgers.read_many(list(plan.ledgers.sizes)):

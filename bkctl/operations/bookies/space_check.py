@@ -3,24 +3,37 @@
 import asyncio
 from collections.abc import Collection
 from contextlib import aclosing
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from bkctl.autorecovery.auditor.bookie_check import ledger_bookies
 from bkctl.autorecovery.worker.space_budget import SPACE_REMEDY, read_capacity
 from bkctl.client.bookkeeper import BookKeeper
+from bkctl.errors import BkctlError
 from bkctl.formats.disk_parts import Capacity
-from bkctl.metadata.copies import CopyRecords
+from bkctl.formats.ledger_identity import identity_of
+from bkctl.metadata.copies import CopyRecords, Position
 from bkctl.metadata.store import MetadataStore
+from bkctl.operations.bookies.evacuation import closed_fragments_on
 from bkctl.placement.fitting import Fit
-from bkctl.replicas.space import needs_of
-from bkctl.runtime.tasks import together
+from bkctl.quorum.gaps import Stripe, gaps_of
+from bkctl.quorum.lac import NEGATIVE
+from bkctl.replicas.space import copy_bytes, needs_of
+from bkctl.runtime import running_time
+from bkctl.runtime.tasks import for_each, together
 from bkctl.runtime.text import count_of, format_bytes
-from bkctl.types import BookieId, LedgerId, LedgerMetadata
+from bkctl.types import BookieId, LedgerId, LedgerMetadata, Segment
+
+_LEDGERS_AT_ONCE = 16
 
 
 @dataclass(slots=True)
 class SpaceCheck:
-    """Adds up the ledgers of a scan. The `begun` ones are left out, because they have taken space already."""
+    """Adds up the ledgers of a scan.
+
+    Attributes:
+        begun: The ledgers of which a target has an unfinished copy.
+        continued: The targets of those copies whose rest fits, and has been counted.
+    """
 
     leaving: frozenset[BookieId]
     fit: Fit
@@ -28,6 +41,7 @@ class SpaceCheck:
     needed_bytes: int = 0
     waiting_ledgers: int = 0
     repair_bytes: int = 0
+    continued: dict[LedgerId, dict[Position, BookieId]] = field(default_factory=dict)
 
     @classmethod
     async def start(
@@ -67,11 +81,34 @@ class SpaceCheck:
                             self.repair_bytes += sum(need.sizes.values())
                             repairs.add(need)
 
+    async def reserve_for_begun(self, client: BookKeeper, only: Collection[LedgerId] | None = None) -> None:
+        """Set aside the rest of each unfinished copy that can continue. `add` counts the others in full."""
+        ledger_ids = sorted(each for each in self.begun if only is None or each in only)
+        async for group in client.metadata.ledgers.read_many(ledger_ids):
+            found = [(ledger_id, each) for ledger_id, each in group if isinstance(each, LedgerMetadata)]
+            await for_each(lambda ledger: self._reserve_rest(client, *ledger), found, _LEDGERS_AT_ONCE)
+
+    async def _reserve_rest(self, client: BookKeeper, ledger_id: LedgerId, metadata: LedgerMetadata) -> None:
+        records = CopyRecords(client.metadata.tree, client.metadata.root)
+        for fragment in closed_fragments_on(metadata, self.leaving):
+            position = fragment.segment.first_entry_id, fragment.index
+            for target in await records.targets(ledger_id, position):
+                if self.fit.room.get(target) is None or target in fragment.segment.ensemble:
+                    continue
+                missing = await _count_missing(client, target, ledger_id, metadata, fragment.stripe)
+                rest_bytes, room = copy_bytes(metadata, missing), self.fit.room[target]
+                if room is not None and rest_bytes <= room.copy_bytes_for(ledger_id):
+                    self.fit.room[target] = room.after_copy(ledger_id, rest_bytes)
+                    self.needed_bytes += rest_bytes
+                    self.continued.setdefault(ledger_id, {})[position] = target
+                    break
+
     def add(self, ledger_id: LedgerId, metadata: LedgerMetadata) -> None:
-        if ledger_id not in self.begun:
-            needs = needs_of(ledger_id, metadata, self.leaving)
-            self.needed_bytes += sum(sum(need.sizes.values()) for need in needs)
-            self.waiting_ledgers += False in [*map(self.fit.add, needs)]
+        if targets := self.continued.get(ledger_id):
+            metadata = metadata.with_segments(tuple(_moved(each, targets) for each in metadata.segments))
+        needs = needs_of(ledger_id, metadata, self.leaving)
+        self.needed_bytes += sum(sum(need.sizes.values()) for need in needs)
+        self.waiting_ledgers += False in [*map(self.fit.add, needs)]
 
     @property
     def problem(self) -> str | None:
@@ -86,3 +123,26 @@ class SpaceCheck:
             f" for {count_of(self.waiting_ledgers, 'ledger')} ({format_bytes(self.fit.missing_bytes)});"
             f" {SPACE_REMEDY}"
         )
+
+
+def _moved(segment: Segment, targets: dict[Position, BookieId]) -> Segment:
+    """Return the segment as it is after the copies to `targets`. No bookie takes two positions."""
+    members = list(segment.ensemble)
+    for (first_entry_id, index), target in targets.items():
+        if first_entry_id == segment.first_entry_id and target not in members:
+            members[index] = target
+    return Segment(segment.first_entry_id, tuple(members))
+
+
+async def _count_missing(
+    client: BookKeeper, target: BookieId, ledger_id: LedgerId, metadata: LedgerMetadata, stripe: Stripe
+) -> int:
+    """Return how many entries of a stripe the target is known to lack."""
+    try:
+        async with running_time.timeout(client.settings.read_timeout_ms / 1000):
+            stored = await client.pool.channel(target).list_entries(ledger_id, identity_of(metadata))
+        return sum(gap.entries for gap in gaps_of(stored, stripe, stripe.entry_count).gaps)
+    except NEGATIVE:
+        return stripe.entry_count
+    except (BkctlError, TimeoutError):  # a guess must not reject a plan, and the copy checks the space again
+        return 0

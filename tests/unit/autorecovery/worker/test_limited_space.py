@@ -298,3 +298,27 @@ async def test_the_remedy_for_a_lack_of_space_names_the_safe_way_first_and_the_r
     async with cluster.client() as client:
         refusal = (await BookKeeperAdmin.from_client(client).plan_decommission(B1)).refusal
     assert refusal.index("clientReserveRatio") < refusal.index("--ignore-space") < refusal.index("read-only")
+
+
+@pytest.mark.parametrize(
+    ("limits", "ledgers", "fits"),
+    [
+        pytest.param([SIZE], 1, True, id="the rest fits"),
+        pytest.param([SIZE * 3 // 4], 1, False, id="the rest does not fit"),
+        pytest.param([SIZE // 2, SIZE * 3 // 4], 1, False, id="another bookie needs the whole replica"),
+        pytest.param([SIZE // 2, SIZE], 1, True, id="another bookie takes the whole replica"),
+        pytest.param([SIZE * 7 // 4], 2, False, id="the rest leaves too little for the next ledger"),
+        pytest.param([2 * SIZE], 2, True, id="both ledgers fit"),
+    ],
+)
+async def test_a_plan_counts_the_rest_of_an_interrupted_copy(cluster, limits, ledgers, fits):
+    *_, ledger_id = [await write(cluster) for _ in range(ledgers)]
+    spare, *_ = [add_spare(cluster, limit) for limit in limits]
+    spare.ledgers[ledger_id] = {each: cluster.bookies[B1].ledgers[ledger_id][each] for each in (0, 1)}
+    async with cluster.client() as client:
+        admin, store, events = BookKeeperAdmin.from_client(client), client.metadata, []
+        index = (await read_metadata(client, ledger_id)).last_segment.ensemble.index(B1)
+        await CopyRecords(store.tree, store.root).add(ledger_id, B3, (0, index), 0)
+        assert ((await admin.plan_decommission(B1)).refusal is None) == fits
+        await admin.preview_recovery(await admin.plan_recovery(B1), progress=events.append)
+        assert ("the replicas need" not in str(events)) == fits
