@@ -271,6 +271,7 @@ class LedgerScanner:
         self._current: LedgerScan | None = None  # the scan in progress
         self._finished: LedgerScan | None = None  # the last complete scan
         self._has_changed = False
+        self._progress_s = 0.0  # when a scan last received ledgers
         self._task: asyncio.Task[None] | None = None
         self._due = asyncio.Event()
         self._tally: ReplicaTally | None = None
@@ -350,11 +351,13 @@ class LedgerScanner:
     async def _scan_repeatedly(self) -> None:
         loop = asyncio.get_running_loop()
         while True:
-            started = loop.time()
+            started = self._progress_s = loop.time()
             self._due.clear()
             self._has_changed = False
             await self.scan_once()
-            if self.counts.error is not None or not self._lacks_rows():
+            if self.counts.error is not None:  # the wait for an unavailable store has caused no load
+                await self._pause(self._progress_s - started)
+            elif not self._lacks_rows():
                 await self._pause(loop.time() - started)
 
     async def _pause(self, took_s: float) -> None:
@@ -450,6 +453,7 @@ class LedgerScanner:
                         corrupt.add(ledger_id)
                         scan.add_damaged()
                     unlisted.discard(ledger_id)
+                self._progress_s = loop.time()
                 self.on_progress(scan.seen)
                 report_progress(
                     text=f"{scan.seen:,}{f' of about {scan.total:,}' if scan.total else ''} ledgers"

@@ -8,6 +8,7 @@ from itertools import combinations
 import pytest
 
 from bkctl.cli.dynamic_completion import fetch_cluster_values
+from bkctl.errors import MetadataStoreError
 from bkctl.monitoring.ledger_filter import SORT_KEYS, LedgerPages, ledger_test, sort_ledgers
 from bkctl.monitoring.settings import for_single_snapshot
 from bkctl.monitoring.snapshot import LedgerQuery, LedgerRow
@@ -227,3 +228,21 @@ def test_a_page_is_exact_unless_it_asks_for_a_scan(count):
             assert list(page.rows) == sort_ledgers(matches, query)[query.offset :][: query.limit]
             exact += 1
     assert exact == 50 if count == 300 else 26 < exact < 50
+
+
+async def test_a_scan_that_an_outage_has_ended_is_repeated_promptly(monkeypatch):
+    async def fail_after_outage(*_):
+        await asyncio.sleep(20)
+        raise MetadataStoreError("the connection was lost")
+
+    cluster = await DistantCluster.create()
+    cluster.add_ledgers(range(300))
+    async with cluster.poller(0.05) as poller:
+        with monkeypatch.context() as outage:
+            outage.setattr(cluster.tree, "get_many", fail_after_outage)
+            poller.scanner.begin()
+            await asyncio.sleep(21)
+        assert poller.scanner.counts.error
+        await asyncio.sleep(6)
+        assert poller.scanner.counts.error is None
+        assert poller.scanner.counts.value.ledgers == 300
