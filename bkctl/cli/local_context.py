@@ -126,6 +126,8 @@ def _state(context: Context) -> ClusterState | None:
 
 def _gone(context: Context) -> bool:
     """Return whether the context refers to a local cluster whose directory no longer exists."""
+    if not context.metadata_uri.endswith("/metadata.db"):  # a user's own store, whose volume may be unmounted
+        return False
     try:
         return not directory_of(context.metadata_uri).exists()
     except NotFoundError:
