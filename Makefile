@@ -109,6 +109,9 @@ upstream-tests: needs-upstream-tests native ## run Apache BookKeeper's own tests
 pulsar: $(if $(RELEASES),maven,needs-pulsar) ## run Pulsar brokers on bkctl bookies with injected faults, about 30 minutes for each release: RELEASES=4.2,5.0 WORLDS=v2-3/3/2,mixed
 	$(BIN)/python -m tests.pulsar $(if $(RELEASES),--releases $(RELEASES)) $(if $(WORLDS),--worlds $(WORLDS))
 
+pulsar-constrained: needs-pulsar-constrained native ## run Pulsar on bookies with 512 MiB and slow volumes, through a backlog, retention and a lost bookie; needs two idle cores: LEDGERS=cloud RATE=2500
+	$(BIN)/python -m tests.pulsar.constrained $(if $(LEDGERS),--ledgers $(LEDGERS)) $(if $(RATE),--rate $(RATE))
+
 availability: needs-availability native ## compare availability with Apache's bookies under the same faults; resumable: ROWS='takeover,*zk-pause' AGAIN=1
 	$(BIN)/python -m tests.availability $(if $(ROWS),--rows '$(ROWS)') $(if $(AGAIN),--again)
 

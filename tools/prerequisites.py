@@ -10,6 +10,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 
+from tests.support import memory_limit
 from tests.support.jdk import jdk_of_at_least
 from tests.support.ssh import find_sshd
 from tests.upgrade import PREVIOUS_RELEASE
@@ -52,6 +53,14 @@ def _jdk(feature: int, *packages: str) -> Prerequisite:
         return True
 
     return Prerequisite(f"a JDK {feature} or newer", is_present, debian=packages)
+
+
+def _can_limit_memory() -> bool:
+    try:
+        with memory_limit.MemoryLimit(512):
+            return True
+    except (memory_limit.NoCgroupError, OSError):
+        return False
 
 
 _ROOT = Prerequisite("root privileges", lambda: os.geteuid() == 0)
@@ -120,6 +129,11 @@ NEEDS: dict[str, list[Prerequisite]] = {
     "upstream-tests": [*_INTEROP, _NAMESPACES],
     "availability": _MAVEN,
     "pulsar": _PULSAR_5,
+    "pulsar-constrained": [
+        *_MAVEN,
+        *_COMPILER,
+        Prerequisite(f"a writable memory cgroup ({memory_limit.VARIABLE}=PATH)", _can_limit_memory),
+    ],
     "pulsar-migration": _PULSAR_5,
     "oxia-test": [
         *_PULSAR_5,

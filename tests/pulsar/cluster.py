@@ -33,6 +33,26 @@ BOOKIE_SETTINGS = {
     "minorCompactionInterval": 2,
     "majorCompactionInterval": 4,
 }
+_BROKER_SETTINGS = {
+    "transactionCoordinatorEnabled": "true",
+    "loadBalancerEnabled": "false",
+    "functionsWorkerEnabled": "false",
+    "scalableTopicAutoScaleEnabled": "false",  # it would merge idle segments during a comparison
+    # Long timeouts, because a busy machine stalls the bookies and the broker's start.
+    "bookkeeperClientTimeoutInSeconds": 60,
+    "topicPoliciesCacheInitTimeoutSeconds": 600,
+    "brokerClient_operationTimeoutMs": 300_000,
+    "dispatcherMaxReadBatchSize": 1000,  # reads what was written with fewer steps
+    "brokerDeduplicationEnabled": "true",  # stores a resent message only once
+    "managedLedgerCursorPositionFlushSeconds": 1,
+    # Roll ledgers over frequently, both for topics and for delayed messages.
+    "managedLedgerMaxEntriesPerLedger": 1000,
+    "managedLedgerMinLedgerRolloverTimeMinutes": 0,
+    "delayedDeliveryTrackerFactoryClassName": (
+        "org.apache.pulsar.broker.delayed.BucketDelayedDeliveryTrackerFactory"
+    ),
+    "delayedDeliveryMinIndexCountPerBucket": 500,
+}
 
 
 class Broker(JavaProcess):
@@ -53,24 +73,6 @@ class Broker(JavaProcess):
             "webServicePort": web,
             "bindAddress": "127.0.0.1",
             "advertisedAddress": "127.0.0.1",
-            "transactionCoordinatorEnabled": "true",
-            "loadBalancerEnabled": "false",
-            "functionsWorkerEnabled": "false",
-            "scalableTopicAutoScaleEnabled": "false",  # it would merge idle segments during a comparison
-            # Long timeouts, because a busy machine stalls the bookies and the broker's start.
-            "bookkeeperClientTimeoutInSeconds": 60,
-            "topicPoliciesCacheInitTimeoutSeconds": 600,
-            "brokerClient_operationTimeoutMs": 300_000,
-            "dispatcherMaxReadBatchSize": 1000,  # reads what was written with fewer steps
-            "brokerDeduplicationEnabled": "true",  # stores a resent message only once
-            "managedLedgerCursorPositionFlushSeconds": 1,
-            # Roll ledgers over frequently, both for topics and for delayed messages.
-            "managedLedgerMaxEntriesPerLedger": 1000,
-            "managedLedgerMinLedgerRolloverTimeMinutes": 0,
-            "delayedDeliveryTrackerFactoryClassName": (
-                "org.apache.pulsar.broker.delayed.BucketDelayedDeliveryTrackerFactory"
-            ),
-            "delayedDeliveryMinIndexCountPerBucket": 500,
         }
         super().__init__(apache, directory, "broker", defaults | dict(settings))
 
@@ -166,8 +168,8 @@ def pulsar_cluster(
             zookeeper.start()
             store = f"zk:{zookeeper.hosts}"
         uri = f"metadata-store:{store}"
-        broker = Broker(apache, store, home, settings)
-        _make_metadata(apache, store, broker)
+        broker = Broker(apache, store, home, {**_BROKER_SETTINGS, **settings})
+        make_metadata(apache, store, broker)
         bookies: list[Bookie] = [
             our_bookie(uri, home, f"b{n}", bookie_settings)
             if kind == "bkctl"
@@ -185,7 +187,8 @@ def pulsar_cluster(
     assert_quiet(bookies)
 
 
-def _make_metadata(apache: Apache, store: str, broker: Broker) -> None:
+def make_metadata(apache: Apache, store: str, broker: Broker) -> None:
+    """Initialize an empty metadata store for Pulsar and its bookies."""
     command = apache.java(
         "org.apache.pulsar.PulsarClusterMetadataSetup", "--cluster", "here", "--metadata-store", store,
         "--configuration-metadata-store", store, "--web-service-url", broker.admin,

@@ -176,7 +176,7 @@ final class Load {
                 "p99_ms", quantile(sorted, 0.99));
     }
 
-    private static double quantile(long[] sorted, double share) {
+    static double quantile(long[] sorted, double share) {
         return sorted.length == 0 ? -1 : sorted[(int) (share * (sorted.length - 1))] / 1e6;
     }
 }

@@ -39,10 +39,19 @@ public final class PulsarDriver {
                 .build();
     }
 
+    interface Handler<T> {
+        T apply(JsonNode request) throws Exception;
+    }
+
     public static void main(String[] arguments) throws Exception {
+        serve(request -> new PulsarDriver(request.get("service").asText(), request.get("web").asText())::run);
+    }
+
+    /** Responds to the requests on stdin. The operation "connect" returns the handler of all others. */
+    static void serve(Handler<Handler<Object>> connect) throws Exception {
         PrintStream answers = System.out;
         System.setOut(System.err); // loggers write to stdout
-        PulsarDriver driver = null;
+        Handler<Object> driver = null;
         ObjectMapper json = new ObjectMapper();
         BufferedReader lines = new BufferedReader(new InputStreamReader(System.in, StandardCharsets.UTF_8));
         for (String line = lines.readLine(); line != null; line = lines.readLine()) {
@@ -50,10 +59,10 @@ public final class PulsarDriver {
             Map<String, Object> answer = new LinkedHashMap<>();
             try {
                 if (request.get("op").asText().equals("connect")) {
-                    driver = new PulsarDriver(request.get("service").asText(), request.get("web").asText());
+                    driver = connect.apply(request);
                     answer.put("ok", true);
                 } else {
-                    answer.put("ok", driver.run(request));
+                    answer.put("ok", driver.apply(request));
                 }
             } catch (Throwable thrown) {
                 Throwable cause = thrown;
