@@ -18,6 +18,10 @@ DIFFERENCES: dict[str, tuple[str, ...]] = {
     "`storeSystemTimeAsLedgerUnderreplicatedMarkTime` is ignored.": (
         "BookKeeperAdminTest.testTriggerAuditWithoutStoreSystemTimeAsLedgerUnderreplicatedMarkTime",
     ),
+    "If the metadata is formatted under a running bookie, the new cluster's ledgers cannot overwrite those "
+    "with the same ids, because the format may be a mistake. Their adds time out.": (
+        "BookKeeperAdminTest.testBookkeeperAdminFormatResetsLedgerIds",
+    ),
     "A bookie restores its registration if another process overwrites it, so that clients still find it.": (
         "BookKeeperAdminTest.testLegacyBookieServiceInfo",
     ),

@@ -151,6 +151,7 @@ class Successions:
         ledger_ids = sorted({each.ledger_id for each in batch})
         causes = {(each.ledger_id, each.request) for each in batch}
         is_announced = any(each.request is Request.REUSE for each in batch)
+        level = logging.WARNING
         while True:
             try:
                 if is_announced or any(map(self._bookie.storage.ledger, ledger_ids)):
@@ -159,7 +160,8 @@ class Successions:
             except OlderStoreError as error:  # this ends the writer, whose id belongs to the stored ledger
                 return LedgerFencedError(str(error))
             except MetadataStoreError as error:
-                log.debug("cannot read the metadata of reused ledger ids, retrying: %s", error)
+                log.log(level, "requests for reused ledger ids are waiting for the metadata store: %s", error)
+                level = logging.DEBUG
             except (BkctlError, OSError) as error:
                 return WriteError(f"an earlier ledger with this id cannot be deleted: {error}")
             else:

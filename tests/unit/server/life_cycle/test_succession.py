@@ -177,6 +177,21 @@ async def test_paused_deletions_also_protect_a_ledger_from_its_successor(tmp_pat
         assert await recover(w) == (0, "ENOLEDGER")
 
 
+async def test_a_store_without_the_cookie_replaces_no_ledger_and_the_wait_is_logged(tmp_path, caplog):
+    async with world(tmp_path, **CHECKED) as w:
+        await write_old(w)
+        cookie = await w.store.cookies.read_bytes(ME)
+        await w.store.cookies.delete(ME)  # as a format of the metadata does
+        await reuse(w)
+        adding = asyncio.create_task(add_all(await Wire.to(w.server), entries("new0")))
+        await asyncio.sleep(5)
+        assert (adding.done(), await content(w)) == (False, STORED)
+        (warning,) = (each for each in caplog.messages if "reused ledger ids" in each)
+        assert "has no cookie" in warning
+        await w.store.cookies.create_bytes(ME, cookie.value)
+        assert (await adding, await content(w)) == ([OK], "new0")
+
+
 async def test_a_list_has_no_entries_of_another_ledger(tmp_path):
     async def is_listed(identity):
         wire = await Wire.to(w.server)
