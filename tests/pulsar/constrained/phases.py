@@ -4,8 +4,8 @@ import math
 import time
 from collections.abc import Callable
 
-from tests.pulsar.constrained.settings import TOPIC_PREFIX, TOPICS
-from tests.pulsar.constrained.site import PATIENCE_S, UNLIMITED, Site
+from tests.pulsar.constrained.settings import TOPICS
+from tests.pulsar.constrained.site import PATIENCE_S, UNLIMITED, Progress, Site
 
 _STEADY_S = 20
 _COMMAND_INTERVAL_S = 5  # each command takes CPU time from the cluster
@@ -46,17 +46,22 @@ def catch_up(site: Site) -> str:
 
 
 def apply_retention(site: Site) -> str:
-    """Limit the retention, and wait until each bookie stores less than before, despite the new messages.
+    """Limit the retention, and wait until each bookie has freed half of the backlog's size.
 
     The archive keeps an eighth of every entry log alive, so that needs compactions.
     """
     ledgers, sizes = site.ledger_ids(), [(node, node.stored_bytes()) for node in site.running]
-    site.retain(site.plan.backlog_mib // 2 // TOPICS)
-    site.wait("the bookies reclaim space", lambda _: all(node.stored_bytes() < size for node, size in sizes))
-    changes = [f"{size >> 20:,} to {node.stored_bytes() >> 20:,}" for node, size in sizes]
+    before, half_mib = site.progress(), site.plan.backlog_mib // 2
+
+    def freed_mib(now: Progress) -> int:
+        added_bytes = (now.acknowledged - before.acknowledged) * site.plan.message_bytes
+        return min(size + added_bytes - node.stored_bytes() for node, size in sizes) >> 20
+
+    site.retain(half_mib // TOPICS)
+    site.wait("the bookies reclaim space", lambda now: freed_mib(now) >= half_mib)
     deleted = ledgers - site.ledger_ids()
     assert deleted, "retention has deleted no ledger"
-    return f"{len(deleted)} ledgers deleted; the entry logs shrank from {', '.join(changes)} MiB"
+    return f"{len(deleted)} ledgers deleted; each bookie has freed about {freed_mib(site.progress()):,} MiB"
 
 
 def lose_bookie(site: Site) -> str:
@@ -87,8 +92,8 @@ def read_back(site: Site) -> str:
     """Compare all replicas, consume the compacted archive, and account for every message."""
     site.retain(UNLIMITED)  # so that no ledger disappears during its check
     site.publish_for(_COMMAND_INTERVAL_S)
-    # The broker may still delete the ledgers of its system topics.
-    ledgers = site.ledger_ids("--filter", f"topic~{TOPIC_PREFIX}")
+    # No bookie has entries of a ledger that was closed while it was empty.
+    ledgers = {row["ledger_id"] for row in site.cluster.bkctl("ledger", "list") if row["last_entry_id"] != -1}
     assert len(ledgers) >= TOPICS, f"the topics have only the ledgers {sorted(ledgers)}"
     elsewhere = ledgers - site.ledger_ids("--bookie", site.nodes[-1].bookie.name)
     assert not elsewhere, f"the spare has no replica of the ledgers {sorted(elsewhere)}"
