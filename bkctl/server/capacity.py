@@ -19,7 +19,7 @@ from dataclasses import dataclass
 from bkctl.config.bookie import BookieSettings
 from bkctl.formats.disk_parts import Capacity
 from bkctl.formats.disk_reserve import resume_bytes
-from bkctl.server.disk_monitor import DirectoryReport, DirectoryRole, DiskSpace
+from bkctl.server.disk_monitor import DirectoryReport, DiskSpace
 from bkctl.server.gc.policy import GcPolicy
 from bkctl.server.gc.pressure import Disk, disks_by_path, file_systems
 from bkctl.server.gc.reclaimable import Reclaimable
@@ -131,7 +131,7 @@ class _Pools:
             pending[devices[index_path]] += int(index_share * load.pending_bytes)
             garbage[devices[path]].append(load.garbage)
         self._rooms = {
-            pool: _room(settings, policy, disks[group[0].path], group, pending[pool], garbage[pool])
+            pool: _room(settings, disks[group[0].path], group, pending[pool], garbage[pool])
             for pool, group in ((group[0].device, group) for group in groups)
         }
 
@@ -161,18 +161,13 @@ class _Pools:
 
 def _room(
     settings: BookieSettings,
-    policy: GcPolicy,
     disk: Disk,
     reports: Sequence[DirectoryReport],
     pending_bytes: int,
     directories: Sequence[Reclaimable],
 ) -> _Room:
     size_bytes = disk.usable_bytes - disk.floor_bytes - pending_bytes
-    if journals := [report for report in reports if report.role is DirectoryRole.JOURNAL]:
-        # On a disk that is almost full, a journal keeps its preallocation and a short file.
-        file_bytes = min(disk.journal_bytes, 2 * policy.journal_preallocate_bytes)
-        size_bytes += sum(report.transient_bytes for report in journals)
-        size_bytes -= len(journals) * max(file_bytes, policy.journal_preallocate_bytes)
+    size_bytes += sum(report.transient_bytes for report in reports) - disk.journal_kept_bytes
     garbage = Reclaimable(
         sum(each.client_bytes for each in directories), sum(each.copy_bytes for each in directories)
     )

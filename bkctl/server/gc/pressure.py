@@ -33,6 +33,7 @@ class Disk:
         journal_bytes: The size at which its journal files are rolled.
         working_bytes: The space for entries that are briefly stored twice, by a compaction or by a flush.
         client_bytes: The space above the floor that copies of replicas leave to clients.
+        journal_kept_bytes: The space that its journals need even when it is almost full.
     """
 
     total_bytes: int
@@ -44,6 +45,7 @@ class Disk:
     journal_bytes: int
     working_bytes: int = 0
     client_bytes: int = 0
+    journal_kept_bytes: int = 0
 
     @property
     def usage(self) -> float:
@@ -108,6 +110,8 @@ def _disk(policy: GcPolicy, reports: Sequence[DirectoryReport]) -> Disk:
     client_bytes = policy.client_reserve_ratio * min(total_bytes, 2 * max(1, total_bytes - floor_bytes))
     if journals and client_bytes:  # until a checkpoint ends, its entries are stored twice
         client_bytes = max(client_bytes, working_bytes)
+    # On a disk that is almost full, a journal keeps its preallocation and a short file.
+    short_file_bytes = min(journal_bytes, 2 * policy.journal_preallocate_bytes)
     return Disk(
         total_bytes,
         min(report.usable_bytes for report in reports),
@@ -118,4 +122,5 @@ def _disk(policy: GcPolicy, reports: Sequence[DirectoryReport]) -> Disk:
         journal_bytes=journal_bytes,
         working_bytes=working_bytes,
         client_bytes=int(client_bytes),
+        journal_kept_bytes=journals * max(short_file_bytes, policy.journal_preallocate_bytes),
     )

@@ -36,10 +36,12 @@ def _freed_when_full(policy: GcPolicy, state: planner.DirectoryState, survey: Su
 
 def _freed_at_copy_limit(policy: GcPolicy, state: planner.DirectoryState, survey: Survey) -> int:
     """Follow the planner while a copy keeps the disk at its limit. A copy cannot wait for a schedule."""
-    usable_bytes = state.disk.floor_bytes + int(_STALL_FACTOR * state.disk.client_bytes)
+    disk = state.disk
+    # A journal file that is also an entry log counts as data, so the journals' space may all be free.
+    usable_bytes = disk.floor_bytes + disk.journal_kept_bytes + int(_STALL_FACTOR * disk.client_bytes)
     at_limit = replace(
         state,
-        disk=replace(state.disk, usable_bytes=usable_bytes, is_full=False),
+        disk=replace(disk, usable_bytes=usable_bytes, is_full=False),
         since_s=dict.fromkeys(CompactionType, 0),
         request=planner.Request(),
     )

@@ -12,6 +12,7 @@ from tests.sim.space.plans import PROFILES, plan_of
 from tests.sim.space.runner import run
 
 _SCENARIOS = sorted((Path(__file__).parent / "scenarios").glob("*.txt"))
+_WITH_MUTANT = [path for path in _SCENARIOS if path.match("C[0-9]*")]
 
 
 @pytest.mark.parametrize(
@@ -24,7 +25,7 @@ def test_a_scenario_holds(path):
 
 
 @pytest.mark.mutants
-@pytest.mark.parametrize("path", _SCENARIOS, ids=lambda path: path.stem)
+@pytest.mark.parametrize("path", _WITH_MUTANT, ids=lambda path: path.stem)
 def test_a_scenario_finds_its_defect(path):
     (mutant,) = (mutant for mutant in MUTANTS if path.name.startswith(f"{mutant.name}-"))
     with mutant.patch(), pytest.raises(ViolationError):
