@@ -43,17 +43,16 @@ def _find_command(root: click.Command, names: list[str]) -> click.Command | None
 
 
 def _selection_for(command: click.Command, options: GlobalOptions) -> list[str]:
-    # Such a command would act on the file's bookie, which need not be the one that the message means.
-    is_for_bookie = any(parameter.name == "conf" for parameter in command.params)
     selection = (
         ("--context", "-C", options.context),
         ("--metadata-uri", "-u", redact(options.metadata_uri or "")),
-        ("--conf", "-c", None if is_for_bookie else options.bookie_conf),
+        ("--conf", "-c", options.bookie_conf),
         ("--proxy-url", "--proxy-url", hide_login(options.proxy_url or "")),
     )
-    return [
-        word
-        for name, spelling, value in selection
-        if value and name in options.given
-        for word in (spelling, str(value))
-    ]
+    given = {spelling: str(value) for name, spelling, value in selection if value and name in options.given}
+    # With -c, such a command would act on the file's bookie, which the message may not mean.
+    if "-c" in given and any(parameter.name == "conf" for parameter in command.params):
+        del given["-c"]
+        if "-C" not in given and options.target is not None:
+            given.setdefault("-u", redact(options.target.metadata_uri))
+    return [word for option in given.items() for word in option]

@@ -56,6 +56,15 @@ def test_a_file_selects_the_cluster_but_never_a_bookie(monkeypatch):
     assert text == "bkctl -c b.conf health; bkctl bookie format"
 
 
+def test_a_command_that_could_select_a_bookie_gets_the_uri_of_the_file(bkctl, uri, monkeypatch, tmp_path):
+    (conf := tmp_path / "b.conf").write_text(f"metadataServiceUri={uri}\n")
+    monkeypatch.setenv("COLUMNS", "500")
+    with monkeypatch.context() as patch:
+        patch.setattr(sys, "stdout", terminal := Terminal())
+        bkctl("-c", str(conf), "gc", "pause", "--deletions")
+    assert f"bkctl -u {uri} gc resume --deletions" in terminal.getvalue()
+
+
 @pytest.mark.parametrize("case", [{"stream": io.StringIO}, {"given": frozenset()}], ids=["pipe", "repl"])
 def test_pipes_and_inherited_selections_keep_the_text(monkeypatch, case):
     assert noted(monkeypatch, "bkctl health", context="prod", **case) == "bkctl health"

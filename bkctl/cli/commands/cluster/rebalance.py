@@ -83,9 +83,10 @@ def rebalance(
     the ledger. Replicas stay in as many racks and regions as they are in now. Open and under-replicated
     ledgers are skipped.
 
-    An old bookie that is short of space then verifies and deletes the moved replicas at once. The others, and
-    Apache bookies, can take a day, unless you run 'bkctl gc run'. Until then, 'bkctl undo' can revert the
-    moves, and this command counts the replicas as deleted. If it is interrupted, run it again to resume.
+    An old bookie that is short of space then verifies and deletes the moved replicas at once. The others can
+    take a day, unless you run 'bkctl gc run', and Apache bookies always keep their schedule. Until then,
+    'bkctl undo' can revert the moves, and this command counts the replicas as deleted. If it is interrupted,
+    run it again to resume.
 
     Exit code 9: some ledgers did not move, and the output says why; 124: --timeout expired.
     """

@@ -59,8 +59,8 @@ def import_(
     Existing ledgers are not changed. If the command fails or is interrupted, run it again to resume. A ledger
     that was recovered before its deletion needs --new-ids, because its bookies keep its id fenced.
 
-    Without -E, -Q and -A, a ledger keeps its ensemble and quorum sizes, which are reduced if too few bookies
-    are writable.
+    A ledger keeps each size that -E, -Q or -A does not set, so more replicas need both -E and -Q. The kept
+    sizes are reduced if too few bookies are writable.
 
     Exit code 9: some ledgers could not be imported.
     """
