@@ -2,12 +2,14 @@
 
 import struct
 from dataclasses import asdict
+from xml.etree import ElementTree
 
 import pytest
 
 from benchmarks.peers.volumes import report
 from benchmarks.peers.volumes.entry_logs import bytes_by_ledger, log_sizes
 from benchmarks.peers.volumes.plan import APACHE, BKCTL, STEADY_LOADS, Sizes
+from tools.pages.markdown import DOCS, replace_parts
 
 P99, READS, FAILURES = "p99 beside a backlog ≤ Apache", "Backlog reads ≥ 0.8 of Apache", "No steady add fails"
 MEMORY = "Target: memory ≤ 0.5 of Apache, in the worst load"
@@ -65,6 +67,28 @@ def test_runs_give_the_median_latency_but_the_most_failures():
     )
     assert verdict(FAILURES, *runs) == "7 **missed**"
     assert "| HDD ledgers, beside a backlog | 7 : 0 | | 20 : 10 |" in report.summary(campaign(*runs))
+
+
+def bars_of(rows):
+    """Return the width and the label of each bar, which begin with the p99 of bkctl and of Apache."""
+    elements = list(ElementTree.fromstring(report.chart(rows)))
+    lines = [number for number, each in enumerate(elements) if each.tag.endswith("path")]
+    return [(float(elements[number - 1].get("width")), elements[number + 1].text) for number in lines]
+
+
+def test_the_chart_and_the_page_show_the_same_figures():
+    rows = campaign(result(BKCTL, "backlog", run=2, p99_ms=50, memory_mib=200))
+    page = replace_parts((DOCS / "performance.md").read_text(), report.page_parts(rows))
+    assert "| HDD ledgers | 0 : 0 | | 30 : 10 | | 50 : 50 | 200 : 1,000 |" in page
+    widths, labels = zip(*bars_of(rows), strict=True)
+    assert labels == ("30", "10", "50", "50", "200", "1,000")
+    assert widths[0] == pytest.approx(3 * widths[1], rel=0.01)
+
+
+@pytest.mark.parametrize("figures", [{"failed_adds": 1}, {"ledgers_read_bytes": 700}, {"error": "killed"}])
+def test_the_chart_has_no_bar_for_a_failed_or_invalid_load(figures):
+    rows = campaign(result(BKCTL, "backlog", p99_ms=1, **figures))
+    assert [label for _, label in bars_of(rows)] == ["10", "50", "1,000"]
 
 
 def test_the_add_rate_is_judged_against_both_volumes():

@@ -82,8 +82,8 @@ def labelled_rows(text: str, heading: str) -> dict[str, dict[str, str]]:
 
 
 def test_the_headline_figures_are_those_of_the_performance_page() -> None:
-    measured = labelled_rows((ROOT / "docs/performance.md").read_text(), "| Workload | Entries/s |")
-    headline = labelled_rows(README.read_text(), "| Workload |")
+    measured = labelled_rows((ROOT / "docs/performance.md").read_text(), "| Adds beside a backlog |")
+    headline = labelled_rows(README.read_text(), "| Adds beside a backlog |")
     assert len(headline) == 3
     for label, figures in headline.items():
         assert figures.items() <= measured[label].items(), label

@@ -1,4 +1,4 @@
-"""Judges the results against their goals, and formats them as Markdown. Performs no I/O."""
+"""Judges the results against their goals, and formats them as Markdown and as a chart. Performs no I/O."""
 
 import statistics
 from collections.abc import Iterable, Iterator, Sequence
@@ -6,6 +6,7 @@ from typing import NamedTuple
 
 from benchmarks.peers.clients import Row
 from benchmarks.peers.conditions import rounded
+from benchmarks.peers.picture import Panel, bar_chart
 from benchmarks.peers.volumes.plan import APACHE, BKCTL, BOOKIES, LOADS, SETUPS, STEADY_LOADS
 from tools.pages.markdown import table
 
@@ -24,6 +25,23 @@ _ADDS = {
     "side_mb_per_s": "Other load, MB/s",
     "unflushed_mb": "Unflushed, MB",
     "memory_mib": "Memory, MiB",
+}
+_BACKLOG = {
+    "failed_adds": "Failed adds",
+    "p50_ms": "Median, ms",
+    "p99_ms": "p99, ms",
+    "max_ms": "Longest, ms",
+    "side_mb_per_s": "Backlog reads, MB/s",
+    "memory_mib": "Memory, MiB",
+}
+_PANELS = {
+    ("backlog", "p99_ms"): ("p99 of adds beside a backlog", "ms; lower is better"),
+    ("backlog", "side_mb_per_s"): ("Backlog reads beside those adds", "MB/s; higher is better"),
+    ("backlog", "memory_mib"): ("Peak memory under both loads", "MiB; lower is better"),
+    ("highest-rate", "sustained_mb_per_s"): (
+        "Highest sustained rate of adds alone",
+        "MB/s; higher is better",
+    ),
 }
 _CAPACITIES = {
     ("highest-rate", "sustained_mb_per_s"): "Sustained adds, MB/s",
@@ -90,6 +108,13 @@ class _Cell(NamedTuple):
     def valid(self, key: str) -> float | None:
         return None if any(map(defect, self.runs)) else self.value(key)
 
+    def plotted(self, key: str) -> list[float]:
+        """Return the values for a bar, or none if adds have failed, because those have no latency."""
+        value = self.valid(key)
+        if value is None or self.value("failed_adds"):
+            return []
+        return [value] if key in _WORST else [row[key] for row in self.runs]
+
 
 def _ratio(first: float | None, second: float | None) -> float | None:
     return first / second if first is not None and second else None
@@ -143,22 +168,55 @@ def verdicts(rows: Sequence[Row], name: str) -> Iterator[tuple[str, str]]:
 
 def summary(rows: Sequence[Row]) -> str:
     """Return the figures, the verdicts, and the conditions under which they hold."""
-    names = [name for name in SETUPS if any(row["cell"].startswith(f"{name}/") for row in rows)]
-    capacities = [[SETUPS[name].title, *(_pair(rows, name, *each) for each in _CAPACITIES)] for name in names]
-    judged = [dict(verdicts(rows, name)) for name in names]
-    goals = [[goal, *(each[goal] for each in judged)] for goal in judged[0]]
+    judged = {SETUPS[name].title: dict(verdicts(rows, name)) for name in _setups(rows)}
+    goals = [[goal, *(each[goal] for each in judged.values())] for goal in next(iter(judged.values()))]
     parts = (
         _by_load(rows, "Steady adds", STEADY_LOADS, _ADDS),
-        table(["Set-up", *_CAPACITIES.values()], capacities, numeric=True),
-        table(["Goal of bkctl", *(SETUPS[name].title for name in names)], goals, numeric=True),
-        "".join(f"- {note}\n" for note in _notes(rows)),
+        _by_setup(rows, "Set-up", _CAPACITIES),
+        table(["Goal of bkctl", *judged], goals, numeric=True),
+        _conditions(rows),
     )
     return "\n".join(parts)
+
+
+def page_parts(rows: Sequence[Row]) -> dict[str, str]:
+    """Return the generated parts of docs/performance.md by their names."""
+    backlog = {("backlog", key): heading for key, heading in _BACKLOG.items()}
+    other_loads = {load: title for load, title in STEADY_LOADS.items() if load != "backlog"}
+    return {
+        "backlog": _by_setup(rows, "Adds beside a backlog", backlog),
+        "steady adds": _by_load(rows, "Steady adds", other_loads, _ADDS),
+        "capacities": _by_setup(rows, "Set-up", _CAPACITIES),
+        "volume conditions": _conditions(rows),
+    }
+
+
+def chart(rows: Sequence[Row]) -> str:
+    """Return the main comparison as SVG."""
+    panels = []
+    for (load, key), (title, subtitle) in _PANELS.items():
+        bars = {
+            SETUPS[name].title: [_Cell.of(rows, name, load, bookie).plotted(key) for bookie in BOOKIES]
+            for name in _setups(rows)
+        }
+        panels.append(Panel(title, subtitle, bars))
+    limit_mib = rows[-1]["identity"]["memory_mib"]
+    title = f"One bookie on modelled or throttled volumes, with a memory limit of {limit_mib:,} MiB"
+    return bar_chart(title, ("bkctl", "Apache BookKeeper"), panels)
 
 
 def usage(rows: Sequence[Row]) -> str:
     """Return the work of the volumes and the processors in each load."""
     return _by_load(rows, "Load", {load: load for load in LOADS}, _USAGE)
+
+
+def _setups(rows: Sequence[Row]) -> list[str]:
+    return [name for name in SETUPS if any(row["cell"].startswith(f"{name}/") for row in rows)]
+
+
+def _by_setup(rows: Sequence[Row], heading: str, columns: dict[tuple[str, str], str]) -> str:
+    lines = [[SETUPS[name].title, *(_pair(rows, name, *each) for each in columns)] for name in _setups(rows)]
+    return table([heading, *columns.values()], lines, numeric=True)
 
 
 def _by_load(rows: Sequence[Row], heading: str, loads: dict[str, str], columns: dict[str, str]) -> str:
@@ -175,6 +233,10 @@ def _pair(rows: Sequence[Row], setup: str, load: str, key: str) -> str:
     unit = 1e6 if key.endswith("_bytes") else 1
     shown = ("–" if value is None else rounded(value / unit) for value in values)
     return "" if values == [None, None] else " : ".join(shown)
+
+
+def _conditions(rows: Sequence[Row]) -> str:
+    return "".join(f"- {note}\n" for note in _notes(rows))
 
 
 def _notes(rows: Sequence[Row]) -> Iterator[str]:
