@@ -24,6 +24,7 @@ from bkctl.filters.search import parse_filter
 from bkctl.filters.values import ValueType
 from bkctl.formats.long_names import Shortener
 from bkctl.runtime.timestamps import now_ms
+from bkctl.tui.host import TopHost
 from bkctl.tui.movement import MOVEMENT_BINDINGS
 from bkctl.tui.palette import PALETTES, Palette
 from bkctl.tui.preferences import TableLayout
@@ -201,6 +202,10 @@ class RowTable(Widget, Generic[R], can_focus=True):
         self._placed: tuple[object, list[_Placed]] | None = None  # with the state that it was computed for
 
     # -- content ---------------------------------------------------------------------------------
+
+    def on_mount(self) -> None:
+        if isinstance(self.app, TopHost):  # the titles are drawn before the first rows arrive
+            self.palette = self.app.palette
 
     def show(self, rows: Sequence[R], palette: Palette | None = None) -> None:
         self._all = rows

@@ -11,6 +11,7 @@ from bkctl.errors import CorruptDataError
 from bkctl.monitoring.snapshot import LedgerQuery, Reading, Snapshot
 from bkctl.tui.graphs import STYLES
 from bkctl.tui.palette import PALETTES
+from bkctl.tui.table import Column, RowTable
 from tests.unit.tui.recorded import DIES_AT, WATCHED
 from tests.unit.tui.stage import Stage, later, play, replayed, still
 
@@ -361,6 +362,16 @@ def test_theme_and_graphs_change(recording: Path) -> None:
         assert len(pictures) == len(STYLES)
         assert stage.text in pictures
         await stage.press("G")
+
+    play(replayed(recording), story)
+
+
+@pytest.mark.system
+def test_a_table_has_the_theme_before_its_first_rows(recording: Path) -> None:
+    async def story(stage: Stage) -> None:
+        await stage.press("t")
+        await stage.app.screen.mount(table := RowTable([Column("name", "NAME", 8, str)], str))
+        assert table.palette is stage.app.palette is PALETTES[1]
 
     play(replayed(recording), story)
 
