@@ -117,6 +117,7 @@ class LedgerDeletion:
         A copy may continue during the grace period, which begins again after its next interruption.
         """
         async with self._handing_off:  # so that no replication lock is this bookie's
+            await self._garbage.release_locks()
             copies = await self._garbage.copies.poll()
             for ledger_id in copies.running:
                 self._removals.moved.cancel(ledger_id)

@@ -155,6 +155,7 @@ class GarbageLedgerFinder:
         self._reads = RateLimiter(rate.reads_per_second)
         self._replica_bytes = RateLimiter(rate.replica_bytes_per_s)
         self._store_is_trusted = False  # by the last listing
+        self._locked: set[LedgerId] = set()  # includes the locks whose request or release has failed
 
     def set_rate(self, rate: GcRateLimits) -> None:
         self._rate = rate
@@ -361,18 +362,19 @@ class GarbageLedgerFinder:
         grace_s: float | None,
     ) -> AsyncGenerator[LedgerId, None]:
         """Lock, verify and record `ledger_ids`, and yield those that may be deleted."""
+        await self.release_locks()
         self._removals.set_pending(Removal.HAND_OFF_PENDING, ledger_ids)
         verified: _Ledgers = {}
-        locked: list[LedgerId] = []
 
         async def lock(ledger_id: LedgerId) -> None:
-            if await self._store.underreplication.lock(ledger_id, str(self._bookie_id)):
-                locked.append(ledger_id)
+            self._locked.add(ledger_id)  # first, because a request whose reply is lost may succeed
+            if not await self._store.underreplication.lock(ledger_id, str(self._bookie_id)):
+                self._locked.discard(ledger_id)
 
         await self._reads.acquire(3 * len(ledger_ids))  # one read before the verification, and two after it
         try:
             await for_each(lock, ledger_ids, _LOCKED_MAX, finish_started=True)
-            for ledger_id, found in (await self._elsewhere(sorted(locked))).items():
+            for ledger_id, found in (await self._elsewhere(sorted(self._locked))).items():
                 if not self._has_move_expired(ledger_id, found.version, grace_s):
                     continue
                 obstacle = await self._cut_off_entries(ledger_id, found.value) or await check.obstacle(
@@ -387,7 +389,15 @@ class GarbageLedgerFinder:
             for ledger_id in await self._unchanged(verified):
                 yield ledger_id
         finally:
-            await for_each(self._unlock, locked, _LOCKED_MAX, finish_started=True)
+            await self.release_locks()
+
+    async def release_locks(self) -> None:
+        """Release the replication locks that this bookie may still hold, because they prevent repairs.
+
+        It must not run concurrently with `over_replicated`.
+        """
+        if self._locked:
+            await for_each(self._unlock, sorted(self._locked), _LOCKED_MAX, finish_started=True)
 
     def _has_move_expired(self, ledger_id: LedgerId, version: int, grace_s: float | None) -> bool:
         fingerprint = self._fingerprint(ledger_id, version)
@@ -458,8 +468,9 @@ class GarbageLedgerFinder:
     async def _unlock(self, ledger_id: LedgerId) -> None:
         try:
             await self._store.underreplication.unlock(ledger_id)
-        except NoNodeError:  # it vanished with a lost session
+        except NoNodeError:  # it was never created, or vanished with a lost session
             log.debug("the replication lock of ledger %d was gone", ledger_id)
+        self._locked.discard(ledger_id)
 
 
 def _batches(lengths: Mapping[LedgerId, int], count_max: int) -> Iterator[list[LedgerId]]:

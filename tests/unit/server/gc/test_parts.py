@@ -6,6 +6,7 @@ from unittest.mock import patch
 
 import pytest
 
+from bkctl.errors import MetadataStoreError
 from bkctl.formats import request_v2 as v2
 from bkctl.metadata.copies import CopyRecords
 from bkctl.quorum.schedule import RoundRobinSchedule
@@ -89,6 +90,26 @@ async def test_an_abandoned_part_goes_a_grace_period_after_the_last_attempt(tmp_
         assert (w.held(), recorded) == (
             ({part, finished},) * 2 if interval_ms == "0" else ({finished}, set())
         )
+
+
+@pytest.mark.system
+@pytest.mark.parametrize("failing", ["lock", "unlock"])
+async def test_a_failure_of_the_store_leaves_no_replication_lock(tmp_path, failing):
+    async with world(tmp_path, gcOverreplicatedLedgerWaitTime="86400000", gcWaitTime="70000", **QUIET) as w:
+        await w.written(described("ab", last=2))
+        locks = w.server.store.underreplication
+        lock = locks.lock
+
+        async def fail(*arguments):
+            if failing == "lock":
+                await lock(*arguments)
+            raise MetadataStoreError("the connection was lost")
+
+        with patch.object(locks, failing, side_effect=fail) as failed:
+            await w.server.collector.run_next(force=True)
+        assert failed.called
+        await asyncio.sleep(150)
+        assert not await locks.locked()
 
 
 async def test_a_replication_lock_reveals_moves_even_after_its_release(tmp_path):
