@@ -349,6 +349,10 @@ class FragmentReplicator:
     ) -> EntrySet:
         """Copy the fragment to `target`, as `FragmentCopy.run` describes."""
         sources = await self._sources(ledger_id, metadata, fragment, target)
+        if excused is not None:
+            unavailable = sources.unavailable(fragment.entries)
+            if (blocked := unavailable - excused) and not movable_ranges(metadata, fragment, blocked):
+                return unavailable  # no range could name the target, so a copy would only waste its space
         copy = FragmentCopy(sources, target, self._copier, self._throttle, self.statistics, guard)
         unreadable = await copy.run(fragment, excused)
         if excused and (given_up := unreadable & excused):

@@ -38,6 +38,11 @@ def test_no_invariant_breaks(profile):
     run(plan_of(1, profile))
 
 
+@pytest.mark.long
+def test_workers_do_not_repeat_the_copy_of_a_fragment_that_cannot_move():
+    run(plan_of(38))
+
+
 @pytest.mark.system
 def test_a_plan_gives_the_same_run_again_from_its_text():
     plan = plan_of(0, "killed workers")
