@@ -111,16 +111,17 @@ class SmallCluster(ScriptedCluster):
         shutil.rmtree(self._kept / name, ignore_errors=True)
         shutil.copytree(self.work, self._kept / name)
         self._memory[name] = {
-            bookie_id: (copy.deepcopy(bookie.entries), set(bookie.fenced))
+            bookie_id: (copy.deepcopy(bookie.entries), set(bookie.fenced), bookie.free_bytes)
             for bookie_id, bookie in self.bookies.items()
         }
 
     def bring_back(self, name: str) -> None:
         shutil.rmtree(self.work)
         shutil.copytree(self._kept / name, self.work)
-        for bookie_id, (entries, fenced) in self._memory[name].items():
+        for bookie_id, (entries, fenced, free_bytes) in self._memory[name].items():
             self.bookies[bookie_id].entries = copy.deepcopy(entries)
             self.bookies[bookie_id].fenced = set(fenced)
+            self.bookies[bookie_id].free_bytes = free_bytes
 
     def nodes(self) -> Nodes:
         """All that do not end with a session."""
