@@ -4,7 +4,7 @@ import asyncio
 import io
 from contextlib import nullcontext
 from dataclasses import dataclass
-from unittest.mock import patch
+from unittest.mock import AsyncMock, patch
 
 from bkctl.autorecovery.statistics import WorkerStatistics
 from bkctl.autorecovery.worker.fragment_copy import FragmentCopy
@@ -111,7 +111,9 @@ async def copy(client, ledger):
     (target,) = {"b1", "b2", "b3", "b4"}.difference(segment.ensemble)
     fragment = find_missing_fragments(metadata, metadata.last_entry_id, {})[0]
     sources = SegmentReader(copier, ledger.ledger_id, metadata, segment, segment.ensemble[1:])
-    attempt = FragmentCopy(sources, target, copier, ReplicationThrottle(0), WorkerStatistics(), nullcontext)
+    attempt = FragmentCopy(
+        sources, target, copier, ReplicationThrottle(0), WorkerStatistics(), nullcontext, AsyncMock()
+    )
     assert not await attempt.run(fragment, None)
     size_bytes = sum(ledger.sizes[entry_id] + _FRAME_BYTES for entry_id in fragment.entry_ids())
     return size_bytes, size_bytes

@@ -14,7 +14,7 @@ The caller verifies afterwards that the target has not deleted any entries meanw
 """
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from functools import partial
 from itertools import islice
 
@@ -44,7 +44,11 @@ class TargetRejectedError(Exception):
 
 
 class FragmentCopy:
-    """One attempt to give a target bookie the entries of a fragment."""
+    """One attempt to give a target bookie the entries of a fragment.
+
+    `require_ledger` raises an error if the ledger has been deleted. Without that check, a copy would search
+    for each remaining entry of such a ledger, and meanwhile delay the copies that share its throttle.
+    """
 
     def __init__(
         self,
@@ -54,12 +58,14 @@ class FragmentCopy:
         throttle: ReplicationThrottle,
         statistics: WorkerStatistics,
         guard: SendGuard,
+        require_ledger: Callable[[], Awaitable[object]],
     ) -> None:
         self._sources = sources
         self._target = target
         self._copier = copier
         self._throttle = throttle
         self._guard = guard
+        self._require_ledger = require_ledger
         self._statistics = statistics
         self._part_end = INVALID_ENTRY_ID  # entries up to this one are compared before they are written
 
@@ -136,7 +142,9 @@ class FragmentCopy:
                     async with self._guard(stored_bytes(len(lacking), sum(map(len, lacking.values())))):
                         batch.sent()
                         await self._store(lacking, batch.stored)
-                return salvage
+            if salvage.absent:
+                await self._require_ledger()
+            return salvage
         self._statistics.unreadable_entries += 1
         raise sources.no_replica(entry_ids[0], failed)
 

@@ -353,7 +353,10 @@ class FragmentReplicator:
             unavailable = sources.unavailable(fragment.entries)
             if (blocked := unavailable - excused) and not movable_ranges(metadata, fragment, blocked):
                 return unavailable  # no range could name the target, so a copy would only waste its space
-        copy = FragmentCopy(sources, target, self._copier, self._throttle, self.statistics, guard)
+        require_ledger = partial(self._read_again, ledger_id, metadata)
+        copy = FragmentCopy(
+            sources, target, self._copier, self._throttle, self.statistics, guard, require_ledger
+        )
         unreadable = await copy.run(fragment, excused)
         if excused and (given_up := unreadable & excused):
             await self._reject_unproven(ledger_id, metadata, fragment, target, given_up)

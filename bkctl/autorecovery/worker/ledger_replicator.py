@@ -30,7 +30,13 @@ from bkctl.autorecovery.worker.fragment_replicator import (
 )
 from bkctl.autorecovery.worker.stray_replicas import adopt_stray_replica
 from bkctl.client.bookkeeper import BookKeeper
-from bkctl.errors import BkctlError, DataUnknownError, MetadataStoreError, ReadError
+from bkctl.errors import (
+    BkctlError,
+    DataUnknownError,
+    MetadataStoreError,
+    NoSuchLedgerOnMetadataServerError,
+    ReadError,
+)
 from bkctl.replicas.checker import LedgerCheckResult, UnknownReplicasError
 from bkctl.replicas.fragments import LedgerFragment
 from bkctl.runtime.tasks import for_each
@@ -97,6 +103,8 @@ class LedgerReplicator:
             try:
                 fillable = [fragment for fragment in found.fragments if fragment not in at_end]
                 await self._fill(ledger_id, found.metadata, fillable, rejecting)
+            except NoSuchLedgerOnMetadataServerError:
+                continue  # the next check removes the marker
             except UnreadableEntriesError:
                 # The end of an open ledger, or the parts of a split segment, may still need other bookies.
                 current = await self._client.metadata.ledgers.read(ledger_id)
@@ -163,7 +171,7 @@ class LedgerReplicator:
             for fragment in group:
                 try:
                     await self._fragment_replicator.fill(ledger_id, metadata, fragment)
-                except MetadataStoreError:
+                except (MetadataStoreError, NoSuchLedgerOnMetadataServerError):
                     raise
                 except OpenFragmentRejectedError:
                     rejecting.add(fragment.bookie_id)

@@ -22,6 +22,7 @@ from tests.unit.autorecovery.helpers import (
     bookies_missing_entries,
     evacuation_of,
     new_fragment_replicator,
+    new_ledger_replicator,
     once_after,
     outcomes,
     read_metadata,
@@ -110,6 +111,35 @@ async def test_a_deletion_and_undo_after_the_verification_is_noticed(monkeypatch
         once_after(monkeypatch, LedgerChecker, "find_missing_entries", delete_collect_and_undo)
         await move.run()
         await move.assert_done()
+
+
+async def test_the_repair_of_a_deleted_ledger_ends_without_probing_each_entry(monkeypatch):
+    cluster, count, probed = FakeCluster(3), 20_000, []
+    async with cluster.client() as client:
+        ledger_id = await cluster.closed_ledger(ENTRIES, ensemble_size=2, write_quorum_size=2)
+        ledgers, markers = client.metadata.ledgers, client.metadata.underreplication
+        found = await ledgers.read(ledger_id)
+        source = found.value.last_segment.ensemble[0]
+        segments = (Segment(0, (source, "lost:3181")),)
+        large = replace(found.value, segments=segments, last_entry_id=count - 1, length=count * 8192)
+        await ledgers.write(ledger_id, large, found.version)
+        await markers.add_missing(ledger_id, ["lost:3181"], 0)
+        salvage = EntryCopier.salvage
+
+        async def delete_and_collect():
+            cluster.bookies[source].ledgers.pop(ledger_id)
+            await ledgers.delete(ledger_id)
+
+        async def note_probes(*arguments):
+            result = await salvage(*arguments)
+            probed.extend(result.absent)
+            return result
+
+        once_after(monkeypatch, EntryCopier, "store", delete_and_collect)
+        monkeypatch.setattr(EntryCopier, "salvage", note_probes)
+        assert await new_ledger_replicator(cluster, client).replicate(ledger_id) is None
+        assert await markers.read_marker(ledger_id) is None
+        assert 0 < len(probed) < count / 20
 
 
 async def test_a_target_that_keeps_nothing_is_never_named(monkeypatch: pytest.MonkeyPatch) -> None:
