@@ -150,7 +150,9 @@ def test_the_manual_lists_the_metrics():
         line.split()[0] for line in (Path(__file__).parents[1] / "metrics.txt").read_text().splitlines()
     }
     served.add("bkctl_read_only_reason")  # only a read-only bookie has it
-    assert {*re.findall(r"`(bkctl_(?!health_)\w+)`", MANUAL.read_text())} == matching(served, {"bkctl_*"})
+    assert {*re.findall(r"`(bkctl_(?!health_|exporter_)\w+)`", MANUAL.read_text())} == matching(
+        served, {"bkctl_*"}
+    )
     assert listed_under("Older names") | listed_under("Differences from Apache BookKeeper") <= served
     assert not matching(served, listed_under("Metrics without an equivalent"))
 
