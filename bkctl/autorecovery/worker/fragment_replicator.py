@@ -349,15 +349,15 @@ class FragmentReplicator:
     ) -> EntrySet:
         """Copy the fragment to `target`, as `FragmentCopy.run` describes."""
         sources = await self._sources(ledger_id, metadata, fragment, target)
-        if excused is not None:
-            unavailable = sources.unavailable(fragment.entries)
-            if (blocked := unavailable - excused) and not movable_ranges(metadata, fragment, blocked):
-                return unavailable  # no range could name the target, so a copy would only waste its space
-        require_ledger = partial(self._read_again, ledger_id, metadata)
-        copy = FragmentCopy(
-            sources, target, self._copier, self._throttle, self.statistics, guard, require_ledger
-        )
-        unreadable = await copy.run(fragment, excused)
+        unreadable = sources.unavailable(fragment.entries)
+        blocked = None if excused is None else unreadable - excused
+        # If no range could name the target, a copy would only waste its space.
+        if not blocked or movable_ranges(metadata, fragment, blocked):
+            require_ledger = partial(self._read_again, ledger_id, metadata)
+            copy = FragmentCopy(
+                sources, target, self._copier, self._throttle, self.statistics, guard, require_ledger
+            )
+            unreadable = await copy.run(fragment, excused)
         if excused and (given_up := unreadable & excused):
             await self._reject_unproven(ledger_id, metadata, fragment, target, given_up)
         return unreadable
