@@ -1,7 +1,7 @@
 """Runs Pulsar on bookies with 512 MiB and slow volumes: a backlog, retention, and the loss of a bookie.
 
 The memory limits are real cgroups, and the volumes are modelled. The temporary directory must be on a disk
-with 20 GiB of free space. Each phase prints the publish rate and latency, the highest memory usage of any
+with 30 GiB of free space. Each phase prints the publish rate and latency, the highest memory usage of any
 bookie without its page cache, the CPU usage of the machine, and the problems that `bkctl health` reports.
 """
 

@@ -1,4 +1,4 @@
-"""The phases of the scenario, during which the producers never pause. Each returns a summary."""
+"""The phases of the scenario, in which the producers run until the read-back. Each returns a summary."""
 
 import math
 import time
@@ -92,6 +92,9 @@ def read_back(site: Site) -> str:
     """Compare all replicas, consume the compacted archive, and account for every message."""
     site.retain(UNLIMITED)  # so that no ledger disappears during its check
     site.publish_for(_COMMAND_INTERVAL_S)
+    sent = site.cluster.client.call(
+        "stop"
+    )  # because the check yields to producers, and would take far longer
     # No bookie has entries of a ledger that was closed while it was empty.
     ledgers = {row["ledger_id"] for row in site.cluster.bkctl("ledger", "list") if row["last_entry_id"] != -1}
     assert len(ledgers) >= TOPICS, f"the topics have only the ledgers {sorted(ledgers)}"
@@ -103,9 +106,6 @@ def read_back(site: Site) -> str:
     assert not bad, f"bad replicas: {bad[:10]}"
 
     site.cluster.client.call("read_archive")
-    archive = site.progress().acknowledged // TOPICS
-    site.wait("the archive is consumed", lambda now: now.archived >= archive)
-    sent = site.cluster.client.call("stop")
     site.wait(f"all {sent:,} messages arrive", lambda now: now == (sent, sent, math.ceil(sent / TOPICS)))
     return f"all replicas of {len(ledgers)} ledgers agree; all {sent:,} messages arrived intact and in order"
 
