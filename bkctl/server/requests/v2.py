@@ -85,6 +85,10 @@ class RequestProcessor:
             if taken > start:
                 return taken
             request = v2.decode_request(bytes(view[start + LENGTH_BYTES : stop]))
+            if (ledger_id := _ledger_of_plain_read(request)) is not None and self._delay_read(
+                peer, ledger_id
+            ):
+                return start
             return stop if self._handle_decoded(peer, request) else start
         except FenceCheckPendingError as unknown:
             # Also hold the ledger's pipelined frames, which would wait for the same verdict.
@@ -138,6 +142,13 @@ class RequestProcessor:
             start = taken
         peer.account.release(end)
 
+    def _delay_read(self, peer: ReadPeer, ledger_id: int) -> bool:
+        """Pause the peer and return True if held adds are about to create the ledger that it reads."""
+        check = self._bookie.fence_check
+        if check is None or self._bookie.storage.ledger(ledger_id) is not None:
+            return False
+        return check.delay_read(peer, LedgerId(ledger_id))
+
     def forget(self, peer: ReadPeer) -> None:
         """Cancel the waiting requests of a peer that has disconnected."""
         self._v3.forget(peer)
@@ -156,6 +167,8 @@ class RequestProcessor:
             if taken > start:
                 return taken
             plain = plain_read(buffer, start, stop)
+            if plain and self._delay_read(peer, plain[0]):
+                return start
             if plain and self._lac_loads.hold(peer, self._bookie.storage.ledger(plain[0]), view[start:stop]):
                 return stop
         elif first_add(buffer, start) is not None:
@@ -249,6 +262,13 @@ class RequestProcessor:
                 reject(error)
             return []
         return [_batch_head(request, 0, sum(map(len, records))), *records]
+
+
+def _ledger_of_plain_read(request: v2.Request) -> int | None:
+    """Return the ledger of a read by entry id that is not part of a recovery, or None."""
+    if not isinstance(request, v2.ReadRequest | v2.BatchReadRequest):
+        return None
+    return request.ledger_id if request.entry_id >= 0 and not request.flags & _URGENT else None
 
 
 def _batch_head(request: v2.BatchReadRequest, rc: int, records_bytes: int) -> bytes:

@@ -397,6 +397,42 @@ async def old_ledgers_known(c: Cluster) -> None:
     await eventually_async(lambda: c.server.known_fences.old is not None)
 
 
+async def read_rc(wire, kind):
+    """Read the first entry of ledger 7, and return the result code."""
+    if kind == "v3":
+        return (await wire.ask_v3(pb.READ_ENTRY, ledgerId=7, entryId=0)).status
+    return (await wire.ask(read(7, 0) if kind == "v2" else v2.BatchReadRequest(0, 7, 0, 1, 10, 1000))).rc
+
+
+@pytest.mark.parametrize("kind", ["v2", "batch", "v3"])
+@pytest.mark.parametrize("metadata", [OPEN, CLOSED, None], ids=["open", "closed", "deleted"])
+async def test_a_read_does_not_overtake_the_held_adds_of_a_new_ledger(tmp_path, monkeypatch, metadata, kind):
+    async with cluster(tmp_path) as c:
+        await old_ledgers_known(c)
+        if metadata is not None:
+            await c.make(7, metadata)
+        store, loop = SlowStore(c, monkeypatch), asyncio.get_running_loop()
+        c.wire.send(add(7, 0).encode())
+        await eventually_async(lambda: store.reads)
+        loop.call_later(0.05, store.go_on.set)
+        async with asyncio.timeout(0.1):
+            rc = await read_rc(await Wire.to(c.server), kind)
+        assert (rc == 0) == (metadata is not None)
+
+
+@pytest.mark.parametrize("waits_briefly", [False, True])
+async def test_a_missing_verdict_delays_the_reads_of_a_ledger_at_most_once(waits_briefly):
+    check = FenceCheck(lambda *_: None, held_bytes_max=1 << 20, waits_briefly=lambda _: waits_briefly)
+    reasons = set()
+    peer = type("Peer", (), {"pause": reasons.add, "resume": reasons.remove})()
+    check.hold(peer, 7, 100, lambda: None)
+    assert not check.delay_read(peer, 8)
+    assert check.delay_read(peer, 7) == bool(reasons) == waits_briefly
+    await asyncio.sleep(0.3)
+    assert not check.delay_read(peer, 7)
+    assert not reasons
+
+
 @pytest.mark.parametrize("trouble", [None, MetadataUnreachableError("away")], ids=["slow", "away"])
 async def test_a_new_ledger_accepts_adds_although_the_store_does_not_respond(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, trouble: BookKeeperError | None
