@@ -10,6 +10,7 @@ INSTALL := tools/install-python.sh
 LOCKED := --no-deps --require-hashes -r
 LINTED := build/lint/_loops.abi3.so
 SANITIZED := build/sanitizers/_loops.abi3.so
+NEXT_YEAR := build/next_year.so
 
 # The default tier has one worker for each core, because its tests rarely wait, and every worker collects all of them.
 DEFAULT_TIER_WORKERS := $(or $(WORKERS),logical --maxprocesses 4)
@@ -65,6 +66,14 @@ test-selection: needs-test-selection native ## the long and interop tests that C
 
 test-upgrade: needs-test-upgrade native ## rolling upgrades from the previous release and rollbacks, under writers; needs the Git history
 	$(BIN)/python -m pytest -q tests/upgrade
+
+test-next-year: needs-test-next-year native $(NEXT_YEAR) ## the data and interfaces of all releases, with a clock that is a year ahead
+	LD_PRELOAD="$(CURDIR)/$(NEXT_YEAR)" $(BIN)/python -c "import time; assert time.time() > $$(date -d '365 days' +%s)"
+	LD_PRELOAD="$(CURDIR)/$(NEXT_YEAR)" $(PYTEST) $(WORKERS) --tier default,system,long tests/released
+
+$(NEXT_YEAR): tests/released/next_year.c
+	@mkdir -p $(@D)
+	cc -Wall -fPIC -shared $< -o $@ -ldl
 
 test-all: $(READY) ## run every suite, which takes hours, and list those that failed or could not run; resumable: OXIA=PATH SUITES="interop pulsar"
 	OXIA="$(OXIA)" $(BIN)/python -m tools.suites all $(SUITES)

@@ -124,6 +124,7 @@ NEEDS: dict[str, list[Prerequisite]] = {
             f"the Git history with {PREVIOUS_RELEASE}", _succeeds("git", "cat-file", "-e", PREVIOUS_RELEASE)
         ),
     ],
+    "test-next-year": _COMPILER,
     "lowest-short": [*_COMPILER, _program("tmux")],
     "interop": _INTEROP,
     "upstream-tests": [*_INTEROP, _NAMESPACES],

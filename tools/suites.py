@@ -34,8 +34,8 @@ CI_STAGES = [
 _WITHOUT_ROOT = ["unshare", "--user", "--map-user=65534", "--map-group=65534"]
 
 ALL_SUITES = [
-    "lint", "docs", "test", "test-system", "test-sanitizers", "test-upgrade", "lowest", "test-long",
-    "crash-points", "sim-mutants", "sim", "sim-operator", "sim-disks", "sim-space", "sim-all",
+    "lint", "docs", "test", "test-system", "test-sanitizers", "test-upgrade", "test-next-year", "lowest",
+    "test-long", "crash-points", "sim-mutants", "sim", "sim-operator", "sim-disks", "sim-space", "sim-all",
     "interop", "upstream-tests", "availability", "pulsar", "pulsar-constrained", "pulsar-migration",
     "oxia-test", "torture", "deploy-systemd", "deploy-images", "deploy-k8s", "dist-test", "cross",
 ]  # fmt: skip
