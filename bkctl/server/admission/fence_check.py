@@ -22,8 +22,7 @@ If the ledger is fenced or in limbo on this bookie, every add is checked, and on
 are accepted.
 
 Only adds to the ledger in question wait, up to a byte limit, and recovery adds never wait. A held add is
-processed as if it had just arrived, so a fence that arrived in the meantime applies to it. If the bookie
-does not have the ledger yet, reads of its entries wait briefly too, or the replica would seem to be missing.
+processed as if it had just arrived, so a fence that arrived in the meantime applies to it.
 
 Upstream makes no such check, and trusts the first master key that it receives.
 """
@@ -42,7 +41,6 @@ from bkctl.server.peer import Pausable, PausedPeers
 from bkctl.types import BookieId, BookieIndex, EntryId, LedgerId, LedgerMetadata, MetadataState
 
 _HELD_OVERHEAD_BYTES = 4096  # memory charged per held add, for its lookup and bookkeeping
-_READ_DELAY_S_MAX = 0.25  # short, because a delayed read pauses its whole connection
 
 
 @dataclass(frozen=True, slots=True)
@@ -157,7 +155,7 @@ class FenceCheck:
         self._held: dict[LedgerId, list[tuple[int, Callable[[], None]]]] = {}  # (size, retry) of each add
         self._paused = PausedPeers("adds of unchecked ledgers")
         self._throttled = PausedPeers("throttled adds of unchecked ledgers")  # by `limit_adds`
-        self._readers: dict[LedgerId, PausedPeers] = {}  # see `delay_read`
+        self._watched: dict[LedgerId, asyncio.Event] = {}
         self._valid: tuple[LedgerId, AddVerdict] | None = None
 
     def check(self, ledger_id: LedgerId) -> AddVerdict:
@@ -183,18 +181,9 @@ class FenceCheck:
             self._lookup(ledger_id, lambda verdict: self._process_held(ledger_id, verdict))
         return True
 
-    def delay_read(self, peer: Pausable, ledger_id: LedgerId) -> bool:
-        """Pause a reader until the ledger's held adds are processed. Return False if it need not wait."""
-        if ledger_id not in self._held or not self._waits_briefly(ledger_id):
-            return False
-        readers = self._readers.get(ledger_id)
-        if readers is None:
-            readers = self._readers[ledger_id] = PausedPeers("reads of an unchecked ledger")
-            asyncio.get_running_loop().call_later(_READ_DELAY_S_MAX, readers.resume_all)
-        elif not readers.peers:  # the timer has resumed them
-            return False
-        readers.pause(peer)
-        return True
+    def watch_held(self, ledger_id: LedgerId) -> asyncio.Event | None:
+        """Return an event that is set when the ledger's held adds are processed, or None if it has none."""
+        return self._watched.setdefault(ledger_id, asyncio.Event()) if ledger_id in self._held else None
 
     def limit_adds(self, add_bytes_max: float) -> None:
         """Pause each peer after its next held add while `add_bytes` exceeds this limit.
@@ -207,6 +196,8 @@ class FenceCheck:
 
     def _process_held(self, ledger_id: LedgerId, verdict: AddVerdict) -> None:
         held = self._held.pop(ledger_id)
+        if (processed := self._watched.pop(ledger_id, None)) is not None:
+            processed.set()  # its waiters run after this call
         add_bytes = sum(size for size, _ in held)
         self.add_bytes -= add_bytes
         self._held_bytes -= add_bytes + len(held) * _HELD_OVERHEAD_BYTES
@@ -216,7 +207,5 @@ class FenceCheck:
                 again()
         finally:
             self._valid = None
-        if (readers := self._readers.pop(ledger_id, None)) is not None:
-            readers.resume_all()
         # If every paused peer tried again after each verdict, the work would be quadratic.
         self._paused.resume_while(lambda: self._held_bytes <= self._held_bytes_max * 7 // 8)

@@ -22,6 +22,7 @@ from bkctl.formats.result_code import code_of_error
 from bkctl.server.admission.fence_check import FenceCheckPendingError
 from bkctl.server.bookie import Bookie
 from bkctl.server.requests.batch_reads import BatchReads
+from bkctl.server.requests.early_reads import EarlyReads
 from bkctl.server.requests.lac_loads import LacLoads
 from bkctl.server.requests.plain_reads import PlainReads
 from bkctl.server.requests.read_errors import v2_rc
@@ -49,6 +50,7 @@ class RequestProcessor:
         self.reads = reads
         self.plain_reads = PlainReads(bookie, reads, self._handle_declined, batch_read_bytes_max)
         self._lac_loads = LacLoads(reads, self.plain_reads, self._handle_declined)
+        self._early_reads = EarlyReads(bookie, reads)
         self._batches = BatchReads(bookie, reads)
         self._v3 = v3
         self._batch_read_bytes_max = batch_read_bytes_max
@@ -85,11 +87,9 @@ class RequestProcessor:
             if taken > start:
                 return taken
             request = v2.decode_request(bytes(view[start + LENGTH_BYTES : stop]))
-            if (ledger_id := _ledger_of_plain_read(request)) is not None and self._delay_read(
-                peer, ledger_id
-            ):
-                return start
-            return stop if self._handle_decoded(peer, request) else start
+            return (
+                stop if self._hold_early_read(peer, request) or self._handle_decoded(peer, request) else start
+            )
         except FenceCheckPendingError as unknown:
             # Also hold the ledger's pipelined frames, which would wait for the same verdict.
             stop = end_of_same(buffer, start, end)
@@ -142,12 +142,13 @@ class RequestProcessor:
             start = taken
         peer.account.release(end)
 
-    def _delay_read(self, peer: ReadPeer, ledger_id: int) -> bool:
-        """Pause the peer and return True if held adds are about to create the ledger that it reads."""
-        check = self._bookie.fence_check
-        if check is None or self._bookie.storage.ledger(ledger_id) is not None:
+    def _hold_early_read(self, peer: ReadPeer, request: v2.Request) -> bool:
+        """Return whether `EarlyReads` has taken the request. Recoveries and reads of the LAC never wait."""
+        if not isinstance(request, v2.ReadRequest | v2.BatchReadRequest):
             return False
-        return check.delay_read(peer, LedgerId(ledger_id))
+        if request.entry_id < 0 or request.flags & _URGENT:
+            return False
+        return self._early_reads.hold(peer, request.ledger_id, partial(self._handle_decoded, peer, request))
 
     def forget(self, peer: ReadPeer) -> None:
         """Cancel the waiting requests of a peer that has disconnected."""
@@ -166,11 +167,12 @@ class RequestProcessor:
             taken = self.plain_reads.serve(peer, buffer, start, end)
             if taken > start:
                 return taken
-            plain = plain_read(buffer, start, stop)
-            if plain and self._delay_read(peer, plain[0]):
-                return start
-            if plain and self._lac_loads.hold(peer, self._bookie.storage.ledger(plain[0]), view[start:stop]):
-                return stop
+            if plain := plain_read(buffer, start, stop):
+                if self._lac_loads.hold(peer, self._bookie.storage.ledger(plain[0]), view[start:stop]):
+                    return stop
+                serve = partial(self._handle_declined, peer, bytes(view[start + LENGTH_BYTES : stop]))
+                if self._early_reads.hold(peer, plain[0], serve):
+                    return stop
         elif first_add(buffer, start) is not None:
             peer.throttle_state.writes = True
             try:
@@ -262,13 +264,6 @@ class RequestProcessor:
                 reject(error)
             return []
         return [_batch_head(request, 0, sum(map(len, records))), *records]
-
-
-def _ledger_of_plain_read(request: v2.Request) -> int | None:
-    """Return the ledger of a read by entry id that is not part of a recovery, or None."""
-    if not isinstance(request, v2.ReadRequest | v2.BatchReadRequest):
-        return None
-    return request.ledger_id if request.entry_id >= 0 and not request.flags & _URGENT else None
 
 
 def _batch_head(request: v2.BatchReadRequest, rc: int, records_bytes: int) -> bytes:

@@ -420,17 +420,22 @@ async def test_a_read_does_not_overtake_the_held_adds_of_a_new_ledger(tmp_path, 
         assert (rc == 0) == (metadata is not None)
 
 
-@pytest.mark.parametrize("waits_briefly", [False, True])
-async def test_a_missing_verdict_delays_the_reads_of_a_ledger_at_most_once(waits_briefly):
-    check = FenceCheck(lambda *_: None, held_bytes_max=1 << 20, waits_briefly=lambda _: waits_briefly)
-    reasons = set()
-    peer = type("Peer", (), {"pause": reasons.add, "resume": reasons.remove})()
-    check.hold(peer, 7, 100, lambda: None)
-    assert not check.delay_read(peer, 8)
-    assert check.delay_read(peer, 7) == bool(reasons) == waits_briefly
-    await asyncio.sleep(0.3)
-    assert not check.delay_read(peer, 7)
-    assert not reasons
+@pytest.mark.parametrize("reads", [1, pytest.param(200, marks=pytest.mark.system)])
+async def test_reads_behind_held_adds_wait_briefly_and_delay_no_other_ledger(tmp_path, monkeypatch, reads):
+    async with cluster(tmp_path) as c:
+        await old_ledgers_known(c)
+        await c.make(7)
+        assert await c.add(7) == 0
+        SlowStore(c, monkeypatch)
+        c.wire.send(b"".join(add(each, 0).encode() + read(each, 0).encode() * reads for each in range(8, 48)))
+        c.wire.send(add(7, 1).encode())
+        loop = asyncio.get_running_loop()
+        began_s, waited_s = loop.time(), {}
+        for _ in range(40 * (1 + reads) + 1):
+            response = v2.decode_response(await c.wire.frame())
+            waited_s[response.ledger_id] = loop.time() - began_s
+        assert waited_s[7] < 0.1
+        assert max(waited_s.values()) < 0.5
 
 
 @pytest.mark.parametrize("trouble", [None, MetadataUnreachableError("away")], ids=["slow", "away"])
