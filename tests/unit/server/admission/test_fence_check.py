@@ -207,9 +207,7 @@ async def test_a_ledger_that_is_closed_meanwhile_gets_its_replica_though_its_wri
         await c.store.ledgers.write(LedgerId(7), OPEN.with_closed(EntryId(0), 7), 0)
         store.go_on.set()
         wire = await Wire.to(c.server)
-        async with asyncio.timeout(60):
-            while (await wire.ask(read(7, 0))).rc:
-                await asyncio.sleep(0.01)
+        assert (await wire.ask(read(7, 0))).entry == entry(7, 0)
 
 
 @pytest.mark.fault("F39")
