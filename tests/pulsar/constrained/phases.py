@@ -92,9 +92,8 @@ def read_back(site: Site) -> str:
     """Compare all replicas, consume the compacted archive, and account for every message."""
     site.retain(UNLIMITED)  # so that no ledger disappears during its check
     site.publish_for(_COMMAND_INTERVAL_S)
-    sent = site.cluster.client.call(
-        "stop"
-    )  # because the check yields to producers, and would take far longer
+    # The check of the replicas would take far longer beside the producers.
+    sent = site.cluster.client.call("stop")
     # No bookie has entries of a ledger that was closed while it was empty.
     ledgers = {row["ledger_id"] for row in site.cluster.bkctl("ledger", "list") if row["last_entry_id"] != -1}
     assert len(ledgers) >= TOPICS, f"the topics have only the ledgers {sorted(ledgers)}"
