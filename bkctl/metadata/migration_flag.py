@@ -56,7 +56,11 @@ class MigrationFlag:
             self._invalidations += 1
         wanted = self._invalidations
         while self._read_after < wanted and not self.state.completed:
-            await asyncio.shield(self._start_reading())
+            reading = self._start_reading()
+            await asyncio.wait([reading])
+            # The end of `asyncio.run` cancels the shared read, but a caller may need it for its clean-up.
+            if not reading.cancelled():
+                reading.result()
         return self.state
 
     def _start_reading(self) -> "asyncio.Task[None]":

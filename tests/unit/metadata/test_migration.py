@@ -18,6 +18,7 @@ from bkctl.formats import service_uri
 from bkctl.formats.pulsar_migration import Holder, Migration, Phase, decode_flag, flag_path
 from bkctl.metadata.api import ANY_VERSION, CreateOp, SessionState
 from bkctl.metadata.drivers.memory import MemoryStore, MemoryTree
+from bkctl.metadata.migration_flag import MigrationFlag
 from bkctl.metadata.migration_guard import MigrationGuard, StoreUse, guard_of, store_use
 from bkctl.metadata.store import MetadataStore, make_tree
 from bkctl.streams import LogNamespace
@@ -138,6 +139,20 @@ async def test_the_check_before_a_deletion_does_not_wait_for_the_watch(uri: str)
         guard.wrapped._watches.clear()  # as if the event were still on its way
         await cluster.enter("PREPARATION")
         await assert_refused([store.migration.require_authoritative])
+
+
+async def test_a_clean_up_reads_the_flag_after_all_tasks_were_cancelled() -> None:
+    tree = MemoryTree(MemoryStore())
+    await tree.open()
+    await tree.create(FLAG, flag("COPYING"), parents=True)
+    watched = MigrationFlag(tree, lambda _before: None)
+    watched.add(FLAG)
+    others = asyncio.all_tasks()
+    watched.start()
+    (background_read,) = asyncio.all_tasks() - others
+    background_read.cancel()  # as at the end of `asyncio.run`
+    assert await watched.read() == Migration(Phase.COPYING, TARGET)
+    await tree.close()
 
 
 @pytest.mark.zookeeper
