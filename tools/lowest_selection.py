@@ -8,7 +8,7 @@ TESTS = {
     "cramjam": "unit/pulsar/test_messages.py",
     "crc32c": "unit/runtime/test_crc.py",
     "cryptography": "unit/security/test_ca.py",
-    "grpcio": f"{_RPC}::test_reflection_reports_the_services_and_the_schema",
+    "grpcio": "unit/admin/rpc/test_channel.py",
     "grpcio-health-checking": f"{_RPC}::test_while_it_starts_only_the_description_answers",
     "grpcio-reflection": f"{_RPC}::test_reflection_reports_the_services_and_the_schema",
     "jmespath": "unit/cli/test_descriptions.py",
