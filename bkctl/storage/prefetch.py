@@ -85,6 +85,7 @@ class Prefetcher:
         self._reader = reader
         self._blocks = BlockPrefetcher(reader, model)
         self._ahead_count = ahead_count
+        self._model = model
         self._cursors: OrderedDict[int, _Cursor] = OrderedDict()  # a thread removes the one that it uses
         self._lock = threading.Lock()
 
@@ -109,9 +110,12 @@ class Prefetcher:
             cursor = self._cursors.pop(ledger_id, None) or _Cursor()
         before = bytes_read()
         with suppress(OSError, CorruptDataError):  # the read itself reports the error
-            ahead_bytes = min(ahead_bytes, AHEAD_BYTES_MAX)
-            for piece in self._follow(cursor, ledger_id, first_id, count, bytes_max, ahead_bytes):
-                (self._blocks if repairs else self._reader).prefetch(*piece)
+            ahead = self._follow(cursor, first_id, count, min(ahead_bytes, AHEAD_BYTES_MAX), repairs=repairs)
+            if ahead is not None and (
+                cursor.covers(first_id, count) or self._scan(cursor, ledger_id, first_id)
+            ):
+                for piece in cursor.advance(first_id, count, bytes_max, ahead):
+                    (self._blocks if repairs else self._reader).prefetch(*piece)
         with self._lock:
             self._cursors[ledger_id] = cursor
             if len(self._cursors) > _CURSORS_MAX:
@@ -119,19 +123,21 @@ class Prefetcher:
         return bytes_read() > before
 
     def _follow(
-        self, cursor: _Cursor, ledger_id: int, first_id: int, count: int, bytes_max: int, ahead_bytes: int
-    ) -> list[tuple[int, int]]:
-        last_id, cursor.last_id = cursor.last_id, first_id
+        self, cursor: _Cursor, first_id: int, count: int, ahead_bytes: int, *, repairs: bool
+    ) -> int | None:
+        """Note a read, and return how much to load beyond its entries, or None if it needs no prefetch."""
+        last_id, cursor.last_id = cursor.last_id, first_id + count - 1
         # A fetch may have taken only some of the previous entries.
-        if last_id is None or not -count < first_id - last_id <= self._ahead_count + _SKIPPED_IDS_MAX:
-            cursor.advised = 0
-            if count == 1:
-                return []
-            if first_id >= _SKIPPED_IDS_MAX:
-                ahead_bytes = 0
-        if cursor.covers(first_id, count) or self._scan(cursor, ledger_id, first_id):
-            return cursor.advance(first_id, count, bytes_max, ahead_bytes)
-        return []
+        if last_id is not None and -count < first_id - last_id <= self._ahead_count + _SKIPPED_IDS_MAX:
+            return ahead_bytes
+        cursor.advised = 0
+        if count == 1:
+            return None
+        if first_id < _SKIPPED_IDS_MAX:
+            return ahead_bytes
+        # A reader that jumps needs an index scan for almost every read, which costs more than it saves on
+        # a fast device. That is common, because a client sends consecutive batches to different replicas.
+        return None if self._model.is_fast and not repairs else 0
 
     def _scan(self, cursor: _Cursor, ledger_id: int, first_id: int) -> bool:
         """Find the pieces from `first_id` on, and return whether there are any."""

@@ -14,7 +14,7 @@ from bkctl.storage.prefetch import Prefetcher
 MIB = 1 << 20
 
 
-def layout(record_bytes, counts, stride=1, ahead_count=100):
+def layout(record_bytes, counts, stride=1, ahead_count=100, is_fast=False):
     """Return a prefetcher for a ledger with pieces of these counts, the pieces, and the disk's requests."""
     pieces = [((number + 1) * 64 * MIB, count * record_bytes) for number, count in enumerate(counts)]
     locations = [at for start, size in pieces for at in range(start, start + size, record_bytes)]
@@ -28,11 +28,9 @@ def layout(record_bytes, counts, stride=1, ahead_count=100):
     reader = SimpleNamespace(
         prefetch=lambda *span: requests.append(span), record_bytes=lambda *_: record_bytes
     )
-    return (
-        Prefetcher(SimpleNamespace(packed_records=scan), reader, ahead_count, DeviceModel()),
-        pieces,
-        requests,
-    )
+    model = DeviceModel()
+    model.is_fast = is_fast
+    return Prefetcher(SimpleNamespace(packed_records=scan), reader, ahead_count, model), pieces, requests
 
 
 @pytest.mark.parametrize("seed", range(20))
@@ -41,7 +39,7 @@ def test_each_piece_is_requested_once_however_the_reads_arrive(seed):
     record_bytes, stride = chance.choice([100, 4200, 70_000]), chance.choice([1, 3])
     count_max = min(100, MIB // record_bytes)
     counts = [chance.randint(2, count_max) for _ in range(10)]
-    prefetcher, pieces, requests = layout(record_bytes, counts, stride)
+    prefetcher, pieces, requests = layout(record_bytes, counts, stride, is_fast=seed % 2 == 0)
     done, count = 0, 2
     while done < sum(counts):
         prefetcher.prefetch(7, done * stride, count, MIB, MIB)
@@ -64,6 +62,15 @@ def test_a_random_reader_loads_nothing_beyond_its_entries():
     for entry_id, count in (0, 1), (900, 1), (500, 10), (5000, 10):
         prefetcher.prefetch(7, entry_id, count, MIB, MIB)
     assert requests == [(start + 500_000, 10_000)]
+
+
+def test_a_fast_device_prefetches_only_once_the_batches_are_consecutive():
+    prefetcher, ((start, _),), requests = layout(1000, [2000], is_fast=True)
+    for entry_id in 200, 800, 1400:  # the other batches go to the other two replicas
+        prefetcher.prefetch(7, entry_id, 200, MIB, MIB)
+    assert requests == []
+    prefetcher.prefetch(7, 1600, 200, MIB, MIB)
+    assert requests == [(start + 1_600_000, 400_000)]
 
 
 def test_nothing_is_prefetched_if_read_ahead_is_disabled():
