@@ -49,19 +49,19 @@ class AdminChannel:
         self.calls = stubs.create_stubs(self.grpc)
         self.has_response = False
         self._is_closed = False
-        self._active_calls: set[Any] = set()
+        self._call_count = 0
         self._watchdog = asyncio.create_task(self._watch(), name=f"watch the admin service at {authority}")
 
     @property
     def is_lost(self) -> bool:
         """Whether the connection has ended. The calls in flight first receive the reason from gRPC."""
         ended = grpc.ChannelConnectivity.IDLE, grpc.ChannelConnectivity.TRANSIENT_FAILURE
-        return self._is_closed or (not self._active_calls and self.grpc.get_state() in ended)
+        return self._is_closed or (not self._call_count and self.grpc.get_state() in ended)
 
     @contextmanager
     def using(self, call: Any) -> Iterator[None]:
         """Cancel `call` at the end of the block. Raises TimeoutError if the channel is closed meanwhile."""
-        self._active_calls.add(call)
+        self._call_count += 1
         try:
             yield
         except asyncio.CancelledError:
@@ -71,18 +71,13 @@ class AdminChannel:
                 raise
             raise TimeoutError from None
         finally:
-            self._active_calls.remove(call)
+            self._call_count -= 1
             call.cancel()
 
     async def close(self) -> None:
-        await self._disconnect()
-        await cancel([self._watchdog])
-
-    async def _disconnect(self) -> None:
         self._is_closed = True
-        for call in tuple(self._active_calls):  # in grpcio 1.82, closing a channel does not end its streams
-            call.cancel()
         await self.grpc.close()
+        await cancel([self._watchdog])
 
     async def _watch(self) -> None:
         while True:
@@ -90,7 +85,8 @@ class AdminChannel:
             await asyncio.sleep(_CHECK_S)
             if self.is_lost or not (self.has_response or await self._responds()):
                 break
-        await self._disconnect()
+        self._is_closed = True
+        await self.grpc.close()
 
     async def _responds(self) -> bool:
         probe = self.grpc.unary_unary(_PROBE_METHOD)(b"")
