@@ -132,6 +132,15 @@ class Cluster:
         )
         return json.loads(done.stdout)["items"]
 
+    def verify(self, ledger_ids: Sequence[int], *options: str) -> int:
+        """Check the replicas of the ledgers that the broker has not deleted meanwhile, and count these."""
+        rows = self.bkctl("ledger", "verify", "--summary", *options, *map(str, ledger_ids), codes=(0, 9))
+        intact = {row["ledger_id"] for row in rows if row["state"] == "ok"}
+        remaining = {row["ledger_id"] for row in self.bkctl("ledger", "list")}.intersection(ledger_ids)
+        assert remaining, "all ledgers were deleted"
+        assert remaining <= intact, f"the ledgers {sorted(remaining - intact)} could not be verified"
+        return len(remaining)
+
     def feature(self, name: str) -> str:
         """Exercise a Pulsar feature, and return the client's summary. Raises JavaError."""
         return str(self.client.call("feature", namespace=NAMESPACE, name=name, timeout_s=_ANSWER_S))

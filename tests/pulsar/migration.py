@@ -120,9 +120,9 @@ def completed(cluster: Cluster, oxia: Oxia) -> str:
     assert _errors(cluster) == set()
     closed = [row["ledger_id"] for row in cluster.bkctl("ledger", "list") if row["state"] == "CLOSED"]
     assert min(closed) < 1 << 32 < max(closed), closed
-    cluster.bkctl("ledger", "verify", "--summary", *map(str, closed))
+    checked = cluster.verify(closed)
     assert not oxia.misrouted
-    return f"{counted}; {len(cluster.bookies)} bookies are registered in Oxia; {len(closed)} ledgers verified"
+    return f"{counted}; {len(cluster.bookies)} bookies are registered in Oxia; {checked} ledgers verified"
 
 
 def bookies_restarted(cluster: Cluster, oxia: Oxia) -> str:

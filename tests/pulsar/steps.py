@@ -105,9 +105,9 @@ def bookie_replaced(cluster: Cluster) -> str:
     counted = load.count()
     forget(cluster.uri, lost.name)  # otherwise it counts as writable until its session expires
     cluster.bkctl("bookie", "decommission", lost.name, "--yes", timeout_s=_PATIENCE_S)
-    ledgers = [str(row["ledger_id"]) for row in cluster.bkctl("ledger", "list")]
-    checked = cluster.bkctl("ledger", "verify", "--summary", "--bookie", spare.name, *ledgers)
-    return f"{counted}; it has all its copies of {len(checked)} ledgers"
+    ledgers = [row["ledger_id"] for row in cluster.bkctl("ledger", "list")]
+    checked = cluster.verify(ledgers, "--bookie", spare.name)
+    return f"{counted}; it has all its copies of {checked} ledgers"
 
 
 def deleted(cluster: Cluster, log_bytes: int = LOG_BYTES) -> str:
