@@ -48,6 +48,12 @@ class Disk:
     def return_power(self) -> None:
         """Remount the file system. No process may have files open on it."""
         self._unmount()
+        # The mount namespace of a concurrent test may still hold the file system that was shut down.
+        # Mounting the same image would reuse that one instead of recovering it.
+        if subprocess.check_output(["losetup", "--associated", str(self._image)]):
+            copy = self._image.with_suffix(".copy")
+            subprocess.run(["cp", "--sparse=always", str(self._image), str(copy)], check=True)
+            copy.replace(self._image)
         self._mount()
 
     def close(self) -> None:
