@@ -26,7 +26,7 @@ class Call(asyncio.Future[Any]):
 
 def client_with(call: Callable[..., Any]) -> AdminClient:
     client = AdminClient(Address("127.0.0.1", 1), timeout_s=5)
-    using = partial(AdminChannel.using, SimpleNamespace(_active_calls=set()))
+    using = partial(AdminChannel.using, SimpleNamespace(_call_count=0))
     client._channel = SimpleNamespace(is_lost=False, calls={"get_gc_status": call}, using=using)
     return client
 
