@@ -7,8 +7,10 @@ from typing import Any
 
 import pytest
 
+from bkctl.client.blocking import BlockingBookKeeper
 from tests.interop.apache import Apache, JavaDriver
-from tests.interop.disks import check, disks, write, write_until_killed
+from tests.interop.disks import PASSWORD, Kept, check, disks, write, write_until_killed
+from tests.interop.payload import payload
 from tests.support.bookie_process import bkctl
 
 _SMALL_FILES = {
@@ -65,9 +67,20 @@ def test_an_apache_bookie_reads_tables_with_small_blocks_and_no_bloom_filter(
 ):
     with disks(apache, driver, new_cluster(), tmp_path / "b1") as held:
         held.start(held.bkctl)
-        write(held)
-        write_until_killed(held, 3000)  # for several blocks
-        held.start(held.bkctl)
+        # A compaction only moves a table that overlaps no other, and keeps its filter. Each stop
+        # writes a table, and the second one spans the first because it has the oldest ledger.
+        with BlockingBookKeeper(held.uri) as client:
+            oldest = client.create_ledger(
+                password=PASSWORD, ensemble_size=1, write_quorum_size=1, ack_quorum_size=1
+            )
+            write(held)
+            write_until_killed(held, 3000)  # for several blocks
+            held.start(held.bkctl)
+            held.stop()
+            held.start(held.bkctl)
+            oldest.append(payload(0, 100))
+            oldest.close()
+        held.kept.append(Kept(oldest.ledger_id, 0))
         write(held)
         held.stop()
         [ledgers] = held.ledgers
