@@ -163,14 +163,15 @@ async def test_java_reads_and_takes_over_from_a_continuing_writer(streams: Strea
         await ours.wait_visible()
         assert [row[-1] for row in streams.read(name, 1)] == wanted[:1]
 
-        async def create_fenced_once(**shape: Any) -> Any:
+        async def create_closed_once(**shape: Any) -> Any:
             del logs.client.create_ledger
             ledger = await logs.client.create_ledger(**shape)
-            await logs.client.fence_ledger(ledger.ledger_id)
+            await logs.client.recover_ledger(ledger.ledger_id)
             return ledger
 
-        logs.client.create_ledger = create_fenced_once  # the second segment stays empty
-        await logs.client.fence_ledger((await logs.store.segments(name))[0].ledger_id)
+        logs.client.create_ledger = create_closed_once  # the second segment stays empty
+        # A fence alone may miss one bookie, whose replica of the next entry the writer would then recover.
+        await logs.client.recover_ledger((await logs.store.segments(name))[0].ledger_id)
         assert await ours.append_many([b"a", b"b"], 2, atomic=True) == (Dlsn(3, 0, 0), Dlsn(3, 0, 1))
         await ours.write(b"after", 3)
         await ours.wait_visible()
