@@ -22,7 +22,7 @@ from bkctl.autorecovery.statistics import WorkerStatistics
 from bkctl.autorecovery.worker.space_budget import SendGuard
 from bkctl.autorecovery.worker.throttle import ReplicationThrottle
 from bkctl.client.repair.entry_copier import EntryCopier, Salvage
-from bkctl.errors import BookKeeperError
+from bkctl.errors import BookieHandleNotAvailableError, BookKeeperError
 from bkctl.formats.entry_set import EntrySet
 from bkctl.replicas.fragments import LedgerFragment
 from bkctl.replicas.sources import SegmentReader
@@ -104,8 +104,15 @@ class FragmentCopy:
         """Return whether the target may have some of the entries, and has synced them."""
         if entries.count <= SYNCING_WRITES:
             return False
-        last = await self._copier.last_entry_id(self._target, self._sources.ledger_id)
-        if last < entries.first or not (await self._copy_some([entries.first])).found:
+        read_last = partial(self._copier.last_entry_id, self._target, self._sources.ledger_id)
+        last = await read_last()
+        if last is not None and last < entries.first:
+            return False
+        if not (await self._copy_some([entries.first])).found:
+            return False
+        if last is None:  # the target may have been restarting, and the write shows that it is up now
+            last = await read_last()
+        if last is None:  # slow reads must not prevent a repair, so all entries are written
             return False
         self._part_end = last
         return True
@@ -117,12 +124,15 @@ class FragmentCopy:
             raise self._sources.no_replica(entry_id)
 
     async def _without_stored(self, found: dict[EntryId, bytes]) -> dict[EntryId, bytes]:
-        """Return the entries that the target does not have with these bytes."""
+        """Return the entries that the target does not have with these bytes. Raises TargetRejectedError."""
         if self._part_end == INVALID_ENTRY_ID:
             return found
         compared = {entry_id: body for entry_id, body in found.items() if entry_id <= self._part_end}
         sources = self._sources
-        stored = await self._copier.identical(self._target, sources.ledger_id, sources.digester, compared)
+        try:
+            stored = await self._copier.identical(self._target, sources.ledger_id, sources.digester, compared)
+        except BookieHandleNotAvailableError as error:
+            raise TargetRejectedError(error) from error
         return {entry_id: body for entry_id, body in found.items() if entry_id not in stored}
 
     async def _copy_some(self, entry_ids: list[EntryId]) -> Salvage:

@@ -8,7 +8,6 @@ import logging
 from bisect import bisect_right
 from collections import Counter
 from collections.abc import Callable, Collection, Mapping, Sequence
-from contextlib import suppress
 from itertools import chain, filterfalse
 from typing import NamedTuple, cast
 
@@ -19,6 +18,7 @@ from bkctl.client.settings import ClientSettings
 from bkctl.client.transport.channel import BookieChannel
 from bkctl.client.transport.pool import BookiePool
 from bkctl.errors import (
+    BookieHandleNotAvailableError,
     BookKeeperError,
     DataUnknownError,
     DigestMatchError,
@@ -179,8 +179,11 @@ class EntryCopier:
             failed.add(bookie_id)
             return {}
 
-    async def last_entry_id(self, bookie_id: BookieId, ledger_id: LedgerId) -> EntryId:
-        """Return the unverified id of a bookie's last entry, or -1 if it returns none."""
+    async def last_entry_id(self, bookie_id: BookieId, ledger_id: LedgerId) -> EntryId | None:
+        """Return the unverified id of a bookie's last entry.
+
+        The result is -1 if the bookie returns no entry, and None if it does not respond.
+        """
         sent_s, timeout_s = asyncio.get_running_loop().time(), self._settings.read_timeout_ms / 1000
         try:
             channel = self._pool.channel(bookie_id, replication=True)
@@ -190,20 +193,30 @@ class EntryCopier:
             ):
                 body = await channel.read_last(ledger_id)
             return EntryId(read_header(body).entry_id)
-        except (BookKeeperError, TimeoutError):
+        except (BookieHandleNotAvailableError, RequestTimeoutError, TimeoutError):
+            return None
+        except BookKeeperError:
             return INVALID_ENTRY_ID
 
     async def identical(
         self, bookie_id: BookieId, ledger_id: LedgerId, digester: Digester, bodies: Mapping[EntryId, bytes]
     ) -> set[EntryId]:
-        """Return the entries that a bookie has with the same bytes, up to a failure or a long gap."""
+        """Return the entries that a bookie has with the same bytes, up to a failed read or a long gap.
+
+        Raises:
+            BookieHandleNotAvailableError: The bookie cannot be reached.
+        """
         same: set[EntryId] = set()
         entry_ids = sorted(bodies)
-        with suppress(BookKeeperError):
+        try:
             reads = _SourceRead(self._pool.channel(bookie_id, replication=True), ledger_id, digester)
             while entry_ids and (found := await reads.read(entry_ids)):
                 same.update(entry_id for entry_id, body in found.items() if body == bodies[entry_id])
                 entry_ids = entry_ids[bisect_right(entry_ids, max(found)) :]
+        except BookieHandleNotAvailableError:
+            raise
+        except BookKeeperError as error:  # a bookie whose reads are overloaded may still accept the entries
+            log.info("cannot compare the entries of ledger %d: %s", ledger_id, error)
         return same
 
     async def store(

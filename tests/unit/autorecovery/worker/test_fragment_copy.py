@@ -2,18 +2,20 @@
 
 import random
 from contextlib import asynccontextmanager
+from itertools import count
 from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pytest
 
 from bkctl.autorecovery.auditor.bookie_check import ledger_bookies
 from bkctl.client.repair.entry_copier import EntryCopier
-from bkctl.errors import BookKeeperError, WriteError
+from bkctl.errors import BookieHandleNotAvailableError, BookKeeperError, RequestTimeoutError, WriteError
 from bkctl.formats.entry import Digester
 from bkctl.operations.bookies.evacuation import closed_fragments_on
 from tests.support.packing import pack_entries
 from tests.unit.autorecovery.helpers import new_fragment_replicator, once_after, read_metadata
-from tests.unit.client.fake_cluster import FakeCluster
+from tests.unit.client.fake_cluster import FakeChannel, FakeCluster
 
 pytestmark = pytest.mark.instant
 
@@ -45,6 +47,20 @@ async def move_with_part(ensemble_size=2, share=1.0):
             target=target,
             part=part,
         )
+
+
+def down_during_first_call(monkeypatch, bookie, name):
+    """Restart a bookie, so that only the first call of this method of the copier cannot connect to it."""
+    method, calls = getattr(EntryCopier, name), count()
+
+    async def while_down(*arguments):
+        bookie.down = next(calls) == 0
+        try:
+            return await method(*arguments)
+        finally:
+            bookie.down = False
+
+    monkeypatch.setattr(EntryCopier, name, while_down)
 
 
 @pytest.mark.parametrize("seed", range(16))
@@ -92,5 +108,29 @@ async def test_a_part_that_is_deleted_after_its_comparison_is_copied_again(monke
             move.part.clear()
 
         once_after(monkeypatch, EntryCopier, "identical", collect)
+        await move.run()
+        assert (move.part, await move.is_named()) == (move.expected, True)
+
+
+async def test_a_part_is_found_although_its_bookie_was_restarting(monkeypatch):
+    async with move_with_part() as move:
+        down_during_first_call(monkeypatch, move.target, "last_entry_id")
+        await move.run()
+        assert (move.target.blocks, await move.is_named()) == ([[0], [0]], True)
+
+
+async def test_a_restart_during_the_comparison_interrupts_the_copy(monkeypatch):
+    async with move_with_part() as move:
+        down_during_first_call(monkeypatch, move.target, "identical")
+        with pytest.raises(BookieHandleNotAvailableError):
+            await move.run()
+        await move.run()
+        assert (move.target.blocks, await move.is_named()) == ([[0], [0], [0]], True)
+
+
+@pytest.mark.parametrize("share", [0, 0.5])
+async def test_a_target_whose_reads_time_out_still_receives_the_copy(monkeypatch, share):
+    async with move_with_part(share=share) as move:
+        monkeypatch.setattr(FakeChannel, "read_last", AsyncMock(side_effect=RequestTimeoutError("slow")))
         await move.run()
         assert (move.part, await move.is_named()) == (move.expected, True)
