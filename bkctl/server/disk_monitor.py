@@ -131,6 +131,7 @@ class DiskMonitor:
     ) -> None:
         """Record the identity of each directory that is not `offline`. `check` reports a missing one. Blocks.
 
+        These directories are pinned in `fs`, so that no write between two checks reaches another disk.
         With `threads`, the checks stop waiting for a directory when it goes offline.
         """
         self._threads = threads
@@ -151,6 +152,11 @@ class DiskMonitor:
             if path not in offline:
                 with suppress(OSError):
                     self._measure_space(path)
+
+    def close(self) -> None:
+        """Unpin the directories, after the bookie has closed its files."""
+        for path in self._at_start:
+            self._fs.unpin(Path(path, "current"))
 
     def reconfigure(self, settings: BookieSettings) -> None:
         """Use reloaded settings from the next check on. Any thread may call this."""
@@ -227,7 +233,12 @@ class DiskMonitor:
             self._gone.pop(path, None)
 
     def _identify(self, path: str) -> None:
-        if (identity := _identity(path)) is not None:
+        try:
+            self._fs.pin(Path(path, "current"))
+            identity = _identity(path)
+        except OSError:
+            identity = None
+        if identity is not None:
             self._file_systems[identity[0]] = file_system_of(Path(path, "current"), identity[0])
         self._at_start[path] = identity
 

@@ -137,6 +137,7 @@ async def check_disks(context: BookieContext) -> CheckedDisks:
     await store.migration.wait_until_writable(f"bookie {context.bookie_id}")
     validation = await check_cookies(settings, usable, context.bookie_id, store, threads.control)
     monitor = await context.run_step(DiskMonitor, settings, fs, offline_paths(settings, plan.record), threads)
+    context.exits.callback(monitor.close)
     await context.run_step(confirm_plan, settings, fs, plan, validation)
     await context.run_step(mark_unchecked, fs, validation.empty)
     return CheckedDisks(plan, locks, validation, monitor)

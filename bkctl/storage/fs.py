@@ -17,10 +17,12 @@ import threading
 import time
 from collections.abc import Container, Iterator, Sequence
 from contextlib import contextmanager
+from functools import cached_property
 from pathlib import Path
 from typing import Protocol
 
 from bkctl.native import extension
+from bkctl.storage.pinned import PinnedDirectories
 
 log = logging.getLogger(__name__)
 
@@ -49,6 +51,16 @@ _PAUSE_RATIO = 9  # pause nine times as long as the last slice took
 
 class Fs(Protocol):
     """A file system with descriptor-based file access. Every call may block and may raise OSError."""
+
+    def pin(self, directory: Path) -> None:
+        """Change the files at this path only while it leads to the same directory as now.
+
+        Otherwise, opening one for writing, or renaming, linking or deleting it, raises FileNotFoundError.
+        So does `fsync_dir`, because a sync of another directory would make no name durable.
+        """
+
+    def unpin(self, directory: Path) -> None:
+        """Undo `pin`, if the directory is pinned. This does not block."""
 
     def open(self, path: Path, flags: int) -> int:
         """Open a file with `os.open` flags, and return its descriptor. New files get mode 0o644."""
@@ -141,8 +153,24 @@ class SyncFailedError(Exception):
 class OsFs:
     """Implements `Fs` with the operating system's calls."""
 
+    @cached_property
+    def _directories(self) -> PinnedDirectories:
+        return PinnedDirectories()
+
+    def pin(self, directory: Path) -> None:
+        self._directories.pin(directory)
+
+    def unpin(self, directory: Path) -> None:
+        self._directories.unpin(directory)
+
     def open(self, path: Path, flags: int) -> int:
-        return os.open(path, flags, 0o644)
+        if flags & (os.O_WRONLY | os.O_RDWR | os.O_CREAT):
+            return self._open_to_change(path, flags)
+        return os.open(path, flags)
+
+    def _open_to_change(self, path: Path, flags: int) -> int:
+        with self._directories.locate(path) as (name, parent):
+            return os.open(name, flags, 0o644, dir_fd=parent)
 
     def close(self, fd: int) -> None:
         os.close(fd)
@@ -251,6 +279,7 @@ class OsFs:
     def fsync_dir(self, path: Path) -> None:
         fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
         try:
+            self._directories.check(path, fd)
             self.fsync(fd)
         finally:
             os.close(fd)
@@ -265,17 +294,22 @@ class OsFs:
         os.makedirs(path, exist_ok=True)
 
     def rename(self, old: Path, new: Path) -> None:
-        os.replace(old, new)
+        locate = self._directories.locate
+        with locate(old) as (old_name, old_parent), locate(new) as (new_name, new_parent):
+            os.replace(old_name, new_name, src_dir_fd=old_parent, dst_dir_fd=new_parent)
 
     def link(self, old: Path, new: Path) -> None:
-        os.link(old, new)
+        locate = self._directories.locate
+        with locate(old) as (old_name, old_parent), locate(new) as (new_name, new_parent):
+            os.link(old_name, new_name, src_dir_fd=old_parent, dst_dir_fd=new_parent)
 
     def unlink(self, path: Path) -> None:
-        os.unlink(path)
+        with self._directories.locate(path) as (name, parent):
+            os.unlink(name, dir_fd=parent)
 
     def discard(self, path: Path) -> None:
         try:
-            fd = os.open(path, os.O_RDWR)
+            fd = self._open_to_change(path, os.O_RDWR)
         except PermissionError:  # another user owns the file, but it can still be unlinked
             self.unlink(path)
             return

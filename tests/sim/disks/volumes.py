@@ -18,6 +18,7 @@ from typing import Any
 from unittest.mock import patch
 
 from bkctl.storage.fs import Buffer, SyncFailedError
+from bkctl.storage.pinned import DirectoryReplacedError
 from tests.sim.disk import _DISK_BYTES, Loss, _File, _Table
 
 ROOT = "/simulated-"
@@ -284,6 +285,7 @@ class VolumeFs:
         self._before_io = before_io
         self._open: dict[int, tuple[Volume, File, str]] = {}
         self._descriptors = count(1000)
+        self._pinned_devices: dict[str, int] = {}
 
     def enter(self) -> None:
         """Begin a call. Raises KilledError if the process is dead, or dies now."""
@@ -317,9 +319,21 @@ class VolumeFs:
         file.apply(offset, data)
         file.unsynced.append((offset, data))
 
+    def _check_pin(self, volume: Volume, directory: str) -> None:
+        if self._pinned_devices.get(directory, volume.device) != volume.device:
+            raise DirectoryReplacedError(errno.ENOENT, "it was unmounted or replaced", directory)
+
+    def pin(self, directory: Path) -> None:
+        name = str(directory)
+        self._pinned_devices[name] = _stat(self._mounts.of(name), name).st_dev
+
+    def unpin(self, directory: Path) -> None:
+        self._pinned_devices.pop(str(directory), None)
+
     def open(self, path: Path, flags: int) -> int:
         volume, name = self._find(path)
         if flags & (os.O_WRONLY | os.O_RDWR):
+            self._check_pin(volume, _parent(name))
             volume.change("open", name)
         if name not in volume.files:
             if not flags & os.O_CREAT or _parent(name) not in volume.directories:
@@ -394,6 +408,7 @@ class VolumeFs:
 
     def fsync_dir(self, path: Path) -> None:
         volume, name = self._existing(path)
+        self._check_pin(volume, name)
         volume.change("sync", name)
         volume.sync_names()
 
@@ -414,6 +429,7 @@ class VolumeFs:
 
     def rename(self, old: Path, new: Path) -> None:
         volume, name = self._existing(old)
+        self._check_pin(volume, _parent(name))
         volume.change("rename", name)
         volume.name({name: None, str(new): volume.files[name]})
 
@@ -421,11 +437,13 @@ class VolumeFs:
         volume, name = self._existing(old)
         if str(new) in volume.files:
             raise _error(errno.EEXIST, str(new))
+        self._check_pin(volume, _parent(name))
         volume.change("link", name)
         volume.name({str(new): volume.files[name]})
 
     def unlink(self, path: Path) -> None:
         volume, name = self._existing(path)
+        self._check_pin(volume, _parent(name))
         volume.change("unlink", name)
         volume.name({name: None})
 

@@ -167,7 +167,7 @@ def test_a_file_of_another_user_is_deleted_all_the_same(
 ) -> None:
     """The directory decides about names; whoever may not write the file cannot free its space in slices."""
 
-    def refuse(*_: object) -> int:
+    def refuse(*_: object, **_options: object) -> int:
         raise PermissionError
 
     old = tmp_path / "old"

@@ -2,11 +2,14 @@
 
 import os
 import random
+import shutil
 
 import pytest
 
 from bkctl.errors import BookieStartError, RefusedError
 from bkctl.server import mounts
+from bkctl.storage.fs import write_file
+from bkctl.storage.pinned import DirectoryReplacedError
 from tests.unit.server.directories.helpers import OFFLINE, ONLINE, Site, states
 
 
@@ -74,3 +77,15 @@ async def test_a_directory_is_offline_until_its_disk_is_mounted(mount, tmp_path,
         mount(*site.disks)
         await server.directory_manager.bring_online(1, keep_data=True)
         assert OFFLINE not in states(server)
+
+
+async def test_a_write_between_two_checks_does_not_reach_the_directory_beneath_a_disk(tmp_path):
+    site = Site(tmp_path)
+    async with site.bookie():
+        current = site.disks[1] / "current"
+        detached = site.replace_disk(1)
+        current.mkdir()
+        shutil.copy(detached / "current/VERSION", current)
+        with pytest.raises(DirectoryReplacedError):
+            write_file(site.fs, current / "bkctl-generation", b"", sync=False)
+    assert os.listdir(current) == ["VERSION"]
