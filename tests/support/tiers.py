@@ -91,7 +91,7 @@ def _runs_only_default(config: pytest.Config) -> bool:
 
 def runs_whole_default_tier(config: pytest.Config) -> bool:
     """Return whether this run is `make test`, as opposed to a wider or narrower selection."""
-    is_altered = config.getoption("file_or_dir") or config.getoption("no_budget")
+    is_altered = config.getoption("file_or_dir", None) or config.getoption("no_budget", False)
     return _runs_only_default(config) and not is_altered
 
 
