@@ -254,7 +254,11 @@ def main() -> None:
             if int(version.removeprefix("v")) >= 6:
                 from tests.released.fill_clusters import add_reused_cluster
 
-                add_reused_cluster(common + _MANY)
+                add_reused_cluster(common + _MANY, version)
+            if int(version.removeprefix("v")) >= 7:
+                from tests.released.fill_clusters import add_unfinished_cluster
+
+                add_unfinished_cluster(common + _MANY)
             for name, directories in BOOKIES.items():
                 Path(f"{name}.conf").write_text((common + directories).format(name))
             bkctl("cluster", "init")

@@ -10,23 +10,30 @@
                  the progress of the gap check, and an open ledger with an announced spare bookie
     reused       from version 6 on: the leftovers of a deleted ledger whose id a shorter ledger has reused,
                  and the garbage collector's schedules
+    unfinished   from version 7 on: a killed import, a killed copy with superseded records, a deleted ledger
+                 in its grace period, paused deletions, a bookie from before a format, and two contexts
 
 Each has `ledgers.json`, which maps the only entry of each ledger to the ledger's id.
 """
 
+import asyncio
 import json
 import shlex
 import shutil
 import sqlite3
 import subprocess
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
 from pathlib import Path
+from unittest.mock import patch
 
+from bkctl.client.bookkeeper import BookKeeper
 from tests.released.bookies import STANDALONE, Bookies, environment_of
 from tests.support.forking.process import COMMAND
 from tests.support.oxia_server import OxiaServer
 from tests.support.polling import eventually
+
+LARGE_LEDGER = "".join(f"{number:4095}\n" for number in range(1024))  # its lines are the entries
 
 
 class _Cluster:
@@ -48,6 +55,23 @@ class _Cluster:
         )
         assert done.returncode == code, done
         return done.stdout.strip()
+
+    def kill_when(self, condition: Callable[[], object], command: str, stdin: bytes = b"") -> None:
+        """Run a command, whose input stalls after `stdin`, and kill it once the condition holds."""
+        with subprocess.Popen(
+            [*COMMAND, *shlex.split(command)],
+            stdin=subprocess.PIPE,
+            stdout=subprocess.DEVNULL,
+            cwd=self.directory,
+            env=self._environment,
+        ) as process:
+            try:
+                process.stdin.write(stdin)
+                process.stdin.flush()
+                eventually(condition)
+                assert process.poll() is None, command
+            finally:
+                process.kill()
 
     def add_bookie(self, name: str, conf: str) -> None:
         (self.directory / f"{name}.conf").write_text(conf.format(name))
@@ -158,7 +182,21 @@ def add_interrupted_cluster(conf: str) -> None:
         unmounted.rename(mounted)
 
 
-def add_reused_cluster(conf: str) -> None:
+async def _reuse_like_the_java_client(cluster: _Cluster, ledger_id: int) -> None:
+    """Write a ledger without first having the bookie delete the earlier one with its id."""
+    async with await BookKeeper.connect(f"sqlite://{cluster.directory}/metadata.db") as client:
+        prepare, unused_id = client.reused_ids.prepare, ledger_id + 1
+        sizes = {"ensemble_size": 1, "write_quorum_size": 1, "ack_quorum_size": 1}
+        with patch.object(client.reused_ids, "prepare", lambda _, *others: prepare(unused_id, *others)):
+            ledger = await client.create_ledger(ledger_id=ledger_id, **sizes)
+        # After a restart, the bookie cannot prove that the stored entries are older than the ledger.
+        await asyncio.to_thread(cluster.bookies.end, "a")
+        await asyncio.to_thread(cluster.bookies.start, "a")
+        async with ledger:
+            await ledger.append(b"reused")
+
+
+def add_reused_cluster(conf: str, version: str) -> None:
     """Create the cluster with what version 6 has added. `conf` is that of `add_clusters`."""
     with _cluster("reused", f"sqlite://{Path.cwd()}/reused/metadata.db") as cluster:
         cluster.run("cluster init")
@@ -166,5 +204,56 @@ def add_reused_cluster(conf: str) -> None:
         ledger_id = cluster.run("ledger write -E 1 -o name", "deleted\n" * 3)
         cluster.run("gc run a --force --wait")  # so that the bookie knows the first ledger's identity
         cluster.run(f"ledger delete {ledger_id} --confirm 1")
-        cluster.ledgers["reused"] = cluster.run(f"ledger write --id {ledger_id} -E 1 -o name", "reused\n")
+        if version == "v6":
+            cluster.run(f"ledger write --id {ledger_id} -E 1", "reused\n")
+        else:  # that command no longer causes leftovers
+            asyncio.run(_reuse_like_the_java_client(cluster, int(ledger_id)))
+        cluster.ledgers["reused"] = ledger_id
         cluster.bookies.end("a")
+
+
+def _interrupt_an_import(cluster: _Cluster) -> None:
+    cluster.run(f"ledger export {cluster.ledgers['large']} --to large.tar")
+    archive = (cluster.directory / "large.tar").read_bytes()
+
+    def has_created_its_ledger() -> bool:
+        return cluster.run("ledger list --count") == "2"
+
+    cluster.kill_when(has_created_its_ledger, "ledger import - --new-ids", archive[: len(archive) * 3 // 4])
+
+
+def _interrupt_a_copy(cluster: _Cluster) -> None:
+    """Kill a copy twice, because its continuation writes one entry again."""
+
+    def has_flushed(pattern: str) -> bool:
+        cluster.run("bookie flush b")
+        return any(cluster.directory.glob(f"b/ledgers-*/current/{pattern}"))
+
+    recover = f"bookie recover a --ledger {cluster.ledgers['large']} --rate 128KiB --yes"
+    cluster.kill_when(lambda: has_flushed("*.log"), recover)
+    cluster.kill_when(lambda: has_flushed("bkctl-superseded"), recover)
+
+
+def add_unfinished_cluster(conf: str) -> None:
+    """Create the cluster with what version 7 has added. `conf` is that of `add_clusters`."""
+    uri = f"sqlite://{Path.cwd()}/unfinished/metadata.db"
+    with _cluster("unfinished", uri) as cluster:
+        instance_id = cluster.run("cluster init -o name")
+        cluster.run(f"context add here {uri}")
+        cluster.add_bookie("former", conf)
+        cluster.run("ledger write -E 1", "formatted\n")
+        cluster.bookies.end("former")
+        (cluster.directory / "former.conf").rename(cluster.directory / "former.properties")
+        cluster.run(f"metadata format --confirm {instance_id}")
+        cluster.run(f"context add remote {uri} --proxy-url socks5://127.0.0.1:1080")
+
+        cluster.add_bookie("a", conf)
+        cluster.ledgers["large"] = cluster.run("ledger write -E 1 -o name", LARGE_LEDGER)
+        _interrupt_an_import(cluster)
+        deleted = cluster.write("deleted")
+        cluster.add_bookie("b", conf)
+        _interrupt_a_copy(cluster)
+        cluster.run("gc pause --deletions")
+        cluster.run(f"ledger delete {deleted} --confirm 1")
+        cluster.run("gc run a --force --wait", code=9)  # it only starts the grace period
+        cluster.bookies.end("a", "b")

@@ -6,15 +6,17 @@ from contextlib import closing, contextmanager
 
 import pytest
 
-from bkctl.client import BlockingBookKeeper
+from bkctl.client import BlockingBookKeeper, BookKeeper
 from bkctl.errors import EntryGivenUpError
-from bkctl.formats import gap_check, gc_schedule
+from bkctl.formats import gap_check, gc_schedule, grace_periods, superseded
+from bkctl.metadata.copies import CopyRecords
 from bkctl.offline.indexes import DbIndex
 from bkctl.operations.metadata.backup_file import read_head
 from bkctl.operations.metadata.backup_rotation import backup_name
 from bkctl.storage.fs import OsFs
 from bkctl.storage.retained_journals import read_identities
 from tests.released.bookies import STANDALONE, Bookies
+from tests.released.fill_clusters import LARGE_LEDGER
 from tests.released.stored import VERSIONS, Store, newest_in_default_tier
 from tests.support.oxia_server import OxiaServer
 from tests.support.polling import eventually
@@ -170,3 +172,59 @@ def test_leftovers_and_the_schedules_of_garbage_collection_are_read(version, tmp
     assert min(each.collection_ms for each in schedules) > 0
     with cluster.bookies_running():
         check_ledger(cluster.directory, cluster.uri, "reused")
+
+
+@pytest.fixture(params=VERSIONS[VERSIONS.index("v7") :])
+def unfinished(request, tmp_path):
+    return Store(request.param, Store.copied(request.param, tmp_path).directory / "unfinished")
+
+
+def read_text(cluster, ledger_id):
+    with BlockingBookKeeper(cluster.uri) as client:
+        return "".join(f"{entry.payload.decode()}\n" for entry in client.open_ledger(ledger_id).entries())
+
+
+async def test_grace_periods_superseded_records_and_the_targets_of_copies_are_read(unfinished):
+    ids = ledger_ids(unfinished.directory)
+    (periods,) = unfinished.directory.glob("a/*/current/bkctl-grace")
+    deleted, _ = grace_periods.decode(periods.read_bytes())
+    assert int.from_bytes(deleted[:8]) == ids["deleted"]
+    (estimate,) = unfinished.directory.glob("b/*/current/bkctl-superseded")
+    assert {ledger_id for _, ledger_id, _ in superseded.decode(estimate.read_bytes())} == {ids["large"]}
+    async with await BookKeeper.connect(unfinished.uri) as client:
+        store = client.metadata
+        assert await CopyRecords(store.tree, store.root).all() == {ids["large"]: {"b"}}
+
+
+@pytest.mark.system
+def test_deletions_stay_paused_so_that_one_can_be_undone(unfinished):
+    with unfinished.bookies_running():
+        assert unfinished.run("gc", "run", "a", "--force", "--wait", "-u", unfinished.uri)[0] == 9
+        unfinished.items("undo", "apply", "last", "--yes")
+        check_ledger(unfinished.directory, unfinished.uri, "deleted")
+
+
+@pytest.mark.system
+def test_a_killed_import_and_a_killed_copy_are_completed(unfinished):
+    with unfinished.bookies_running():
+        unfinished.items("ledger", "import", "large.tar", "--new-ids")
+        unfinished.items("bookie", "recover", "a", "--yes")
+    with one_bookie(unfinished.directory, "b"):
+        texts = [read_text(unfinished, each["ledger_id"]) for each in unfinished.items("ledger", "list")]
+    assert texts == [LARGE_LEDGER] * 2
+
+
+@pytest.mark.system
+def test_a_bookie_from_before_a_format_is_erased_without_accepting_a_loss(unfinished):
+    command = ("bookie", "format", "-c", "former.properties", "--confirm", "former")
+    code, _, err = unfinished.run(*command, "-u", unfinished.uri)
+    assert code == 0, err
+    assert not any(unfinished.directory.glob("former/*/current/*.log"))
+
+
+def test_contexts_keep_their_proxy_and_their_cluster(unfinished):
+    assert "socks5://127.0.0.1:1080" in unfinished.run("context", "show", "remote", "-o", "json")[1]
+    change = ("-C", "here", "gc", "resume", "--deletions")
+    assert unfinished.run(*change)[0] == 0
+    (unfinished.directory.parent / "reused/metadata.db").rename(unfinished.directory / "metadata.db")
+    assert unfinished.run(*change)[0] == 4
