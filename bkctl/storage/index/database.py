@@ -32,6 +32,7 @@ _Batch = TypeVar("_Batch")
 
 _RECORDS_PER_SCAN = 4096
 _CACHE_SHARE_BYTES_MIN = 8 << 20
+_LINKS_PREFIX = "bkctl-index-"
 _NOT_LINKED = ("LOCK", "LOG", "rocksdict-config.json")  # every open writes these, even through a link
 _LOCKED = "While lock file"  # in RocksDB's message if another process holds the lock
 _OPEN_ATTEMPTS = 3  # a running bookie may replace files during an attempt
@@ -130,7 +131,7 @@ def open_with_read_only_fallback(path: Path, cache: BlockCache | None, *, isolat
 @contextmanager
 def open_through_links(path: Path, cache: BlockCache | None, *, isolated: bool = False) -> Iterator[Engine]:
     """Open a database read-only through symbolic links, retrying if a running bookie replaces files."""
-    with tempfile.TemporaryDirectory(prefix="bkctl-index-") as temporary:
+    with tempfile.TemporaryDirectory(prefix=_LINKS_PREFIX) as temporary:
         for attempt in range(_OPEN_ATTEMPTS):
             try:
                 links = Path(temporary, str(attempt), path.name)
@@ -175,7 +176,7 @@ def _os_error(exc: Exception, path: Path) -> OSError:
 
 def _message(exc: Exception, path: Path) -> str:
     """Return RocksDB's message, with the paths of symbolic links replaced by the real paths."""
-    return re.sub(rf"/\S*/{path.name}/(?=[^/\s]+)", f"{path}/", str(exc))
+    return re.sub(rf"/\S*/{_LINKS_PREFIX}\S*/{path.name}/(?=[^/\s]+)", f"{path}/", str(exc))
 
 
 def iter_batches(

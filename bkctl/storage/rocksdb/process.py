@@ -232,12 +232,22 @@ class RemoteEngine:
         log.warning("index %s was opened again, because %s", self._path, reason)
 
     def close(self) -> None:
-        """Close the database, and stop the process if it has no other."""
+        """Close the database, and stop the process if it has no other.
+
+        RocksDB flushes by path when it closes, which would divide a replaced directory's index between two
+        disks. Such a database therefore ends with its process, and its write-ahead log has the changes.
+        """
         with self._lock:
             process, self._process = self._process, None
         try:
-            if process is not None:
+            if process is not None and not self._is_replaced():
                 with suppress(_ExitedError):
                     process.call(self._number, "close", ())
         finally:
             self._shared.release(self._number)
+
+    def _is_replaced(self) -> bool:
+        """Return whether the path leads to another directory. A missing one cannot receive any files."""
+        with suppress(OSError):
+            return _identify(self._path.parent) != self._identity
+        return False
