@@ -58,12 +58,17 @@ class _Lease:
         self._process: _Process | None = process
         self._lock = threading.Lock()
         self._calls = 0  # in flight
+        self._open_databases: set[int] = set()  # only the end of the process would release their locks
 
     def call(self, number: int, method: str, arguments: tuple[object, ...]) -> tuple[Any, int]:
         with self._lock:
             if (process := self._process) is None:
                 raise _ExitedError("its process was stopped")
             self._calls += 1
+            if method == "open":
+                self._open_databases.add(number)
+            elif method == "close":
+                self._open_databases.discard(number)
         try:
             return process.call(number, method, arguments)
         finally:
@@ -73,7 +78,7 @@ class _Lease:
     def stop(self) -> None:
         with self._lock:
             process, self._process = self._process, None
-            is_idle = not self._calls
+            is_idle = not self._calls and not self._open_databases
         if process is not None and is_idle and self.child.poll() is None:
             self._pool.take_back(process)
         elif process is not None:
