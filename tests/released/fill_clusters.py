@@ -206,7 +206,7 @@ def add_reused_cluster(conf: str, version: str) -> None:
         cluster.run(f"ledger delete {ledger_id} --confirm 1")
         if version == "v6":
             cluster.run(f"ledger write --id {ledger_id} -E 1", "reused\n")
-        else:  # that command no longer causes leftovers
+        else:  # from version 7 on, that command first deletes the earlier ledger
             asyncio.run(_reuse_like_the_java_client(cluster, int(ledger_id)))
         cluster.ledgers["reused"] = ledger_id
         cluster.bookies.end("a")

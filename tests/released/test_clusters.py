@@ -216,6 +216,7 @@ def test_a_killed_import_and_a_killed_copy_are_completed(unfinished):
 
 @pytest.mark.system
 def test_a_bookie_from_before_a_format_is_erased_without_accepting_a_loss(unfinished):
+    assert any(unfinished.directory.glob("former/*/current/*.log"))
     command = ("bookie", "format", "-c", "former.properties", "--confirm", "former")
     code, _, err = unfinished.run(*command, "-u", unfinished.uri)
     assert code == 0, err

@@ -4,7 +4,7 @@ import random
 from contextlib import asynccontextmanager
 from itertools import count
 from types import SimpleNamespace
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, patch
 
 import pytest
 
@@ -134,3 +134,16 @@ async def test_a_target_whose_reads_time_out_still_receives_the_copy(monkeypatch
         monkeypatch.setattr(FakeChannel, "read_last", AsyncMock(side_effect=RequestTimeoutError("slow")))
         await move.run()
         assert (move.part, await move.is_named()) == (move.expected, True)
+
+
+async def test_entries_are_written_again_if_their_comparison_times_out(monkeypatch):
+    async with move_with_part() as move:
+        identical = EntryCopier.identical
+
+        async def while_unresponsive(*arguments):
+            with patch.multiple(move.target, silent=True, timeout_s=1):
+                return await identical(*arguments)
+
+        monkeypatch.setattr(EntryCopier, "identical", while_unresponsive)
+        await move.run()
+        assert (move.target.blocks, await move.is_named()) == ([[0], sorted(move.expected), [0]], True)
