@@ -3,7 +3,6 @@
 Recording never fails an operation. Error messages are omitted, because they may quote a secret.
 """
 
-import getpass
 import logging
 import os
 import re
@@ -28,6 +27,7 @@ from bkctl.metadata.retry import STORE_UNAVAILABLE
 from bkctl.runtime import running_time
 from bkctl.runtime.redaction import REDACTED, is_secret
 from bkctl.runtime.timestamps import now_ms
+from bkctl.runtime.user import login_name
 
 if TYPE_CHECKING:
     from bkctl.client.settings import ClientSettings
@@ -134,7 +134,4 @@ def _describe_kind(error: Exception) -> str:
 
 
 def _user() -> str:
-    try:
-        return os.environ.get("SUDO_USER") or getpass.getuser()
-    except (KeyError, OSError):  # the user has no name, as in many containers
-        return str(os.getuid())
+    return os.environ.get("SUDO_USER") or login_name()

@@ -12,7 +12,6 @@ are expanded, but only the Java properties that describe the machine and the use
 Source: the JDK's ConfigFile and StreamTokenizer.
 """
 
-import getpass
 import os
 import re
 import tempfile
@@ -23,6 +22,7 @@ from typing import NamedTuple
 
 from bkctl.errors import BadInputError
 from bkctl.runtime.text import one_line
+from bkctl.runtime.user import login_name
 
 _BYTES_MAX = 1 << 20
 _TOKENS_MAX = 100_000
@@ -171,7 +171,7 @@ _PROPERTIES = {
     "/": lambda: os.sep,
     "file.separator": lambda: os.sep,
     "user.home": lambda: os.path.expanduser("~"),
-    "user.name": getpass.getuser,
+    "user.name": login_name,
     "user.dir": os.getcwd,
     "java.io.tmpdir": tempfile.gettempdir,
 }

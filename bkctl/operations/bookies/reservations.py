@@ -9,8 +9,6 @@ Invariants:
 """
 
 import asyncio
-import getpass
-import os
 import socket
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import asynccontextmanager, suppress
@@ -34,6 +32,7 @@ from bkctl.operations.metadata.recording import without_undo
 from bkctl.operations.progress import ProgressCallback, notify
 from bkctl.runtime.tasks import cancel
 from bkctl.runtime.timestamps import iso_time
+from bkctl.runtime.user import login_name
 from bkctl.types import BookieId
 
 RESTART_TOKEN = "rolling-restart"  # shared by all runs, so that a run can continue an interrupted one
@@ -49,11 +48,7 @@ Active = Mapping[BookieId, Reservation]
 
 def caller_name() -> str:
     """Return `user@host` for this process."""
-    try:
-        user = getpass.getuser()
-    except (KeyError, OSError):  # the user has no name, as in many containers
-        user = str(os.getuid())
-    return f"{user}@{socket.gethostname()}"[:_HOLDER_CHARS_MAX]
+    return f"{login_name()}@{socket.gethostname()}"[:_HOLDER_CHARS_MAX]
 
 
 def describe_conflict(found: Reservation) -> str:

@@ -4,6 +4,7 @@ import os
 import pwd
 from dataclasses import fields
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -159,9 +160,17 @@ def test_unsupported_protection_prevents_a_start_but_not_offline_inspection(
         assert load_bookie_settings(None, {key: "false"}).startup_errors == ()
 
 
-def test_a_permitted_user_can_start_a_bookie() -> None:
-    me = pwd.getpwuid(os.geteuid()).pw_name
-    assert load_bookie_settings(None, {"permittedStartupUsers": f"somebody-else, {me}"}).startup_errors == ()
+def test_a_permitted_user_can_start_a_bookie(monkeypatch: pytest.MonkeyPatch) -> None:
+    def errors(users: str) -> tuple[str, ...]:
+        return load_bookie_settings(None, {"permittedStartupUsers": users}).startup_errors
+
+    users = {os.geteuid(): SimpleNamespace(pw_name="me")}
+    monkeypatch.setattr(pwd, "getpwuid", users.__getitem__)
+    assert errors("somebody-else, me") == ()
+
+    users.clear()  # as in a container whose user has no name
+    assert errors(f"somebody-else, {os.geteuid()}") == ()
+    assert errors("somebody-else, me") != ()
 
 
 def test_what_a_bookie_does_without_is_a_warning() -> None:
