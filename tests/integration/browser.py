@@ -17,7 +17,8 @@ _MESSAGE_BYTES_MAX = 64 << 20
 _FLAGS = (
     "--headless=new", "--no-sandbox", "--disable-gpu", "--use-angle=swiftshader", "--no-first-run",
     "--disable-background-networking", "--disable-dev-shm-usage", "--window-size=1280,800",
-    "--remote-debugging-port=0",
+    "--remote-debugging-port=0", "--disable-component-update", "--disable-sync", "--disable-quic",
+    "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1, EXCLUDE localhost",
 )  # fmt: skip
 
 

@@ -13,6 +13,7 @@ import pytest
 import yaml
 
 from bkctl.__main__ import main
+from tests.support.child_site import python_path
 from tests.support.command_line import CommandLine
 
 pytestmark = pytest.mark.long  # so that `make test` does not need these tools
@@ -79,7 +80,7 @@ def test_kubernetes_knows_each_field(made: Path) -> None:
         "--strict",
         "bookkeeper.yaml",
         cwd=made,
-        PYTHONPATH=str(SCHEMAS),
+        PYTHONPATH=python_path(SCHEMAS),
     )
     assert (told.count(" passed for resource "), "did not validate" in told) == (11, False)
 

@@ -19,6 +19,7 @@ from bkctl.monitoring.recording import Recording
 from bkctl.tui.actions import Selection, actions_on
 from tests.integration.terminal import Terminal
 from tests.support.bookie_process import bkctl
+from tests.support.child_site import python_path
 from tests.support.cluster import Cluster
 from tests.support.command_line import COMMAND, COMMAND_TIMEOUT_S
 from tests.support.polling import eventually
@@ -72,7 +73,11 @@ def writer(cluster: Cluster, uri: str) -> "Iterator[subprocess.Popen[bytes]]":
 
 
 def environment(tmp_path: Path, **changes: str) -> dict[str, str]:
-    return {"XDG_CONFIG_HOME": str(tmp_path), "TERM": "tmux-256color", "PYTHONPATH": os.getcwd()} | changes
+    return {
+        "XDG_CONFIG_HOME": str(tmp_path),
+        "TERM": "tmux-256color",
+        "PYTHONPATH": python_path(os.getcwd()),
+    } | changes
 
 
 def top(*arguments: str) -> list[str]:

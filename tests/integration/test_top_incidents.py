@@ -11,6 +11,7 @@ import pytest
 from tests.integration.small_disk import SETTINGS, mounted
 from tests.integration.terminal import Terminal
 from tests.support.bookie_process import bkctl
+from tests.support.child_site import python_path
 from tests.support.cluster import Cluster
 from tests.support.command_line import COMMAND
 from tests.support.replicas import corrupt
@@ -20,7 +21,11 @@ pytestmark = pytest.mark.long
 
 @contextmanager
 def top(uri, tmp_path, *first_screen):
-    environment = {"XDG_CONFIG_HOME": str(tmp_path), "TERM": "tmux-256color", "PYTHONPATH": os.getcwd()}
+    environment = {
+        "XDG_CONFIG_HOME": str(tmp_path),
+        "TERM": "tmux-256color",
+        "PYTHONPATH": python_path(os.getcwd()),
+    }
     with Terminal([*COMMAND, "top", "-u", uri, "--refresh", "1"], 120, 35, environment) as terminal:
         terminal.shows(*first_screen)
         yield terminal

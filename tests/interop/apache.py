@@ -26,6 +26,7 @@ from bkctl.metadata.api import ANY_VERSION
 from bkctl.metadata.store import MetadataStore
 from bkctl.types import BookieId
 from tests.support.bookie_process import numbered
+from tests.support.child_site.local_network import installer_environment
 from tests.support.jdk import jdk_of_at_least
 from tests.support.polling import eventually
 from tests.support.ports import free_port
@@ -180,7 +181,8 @@ def _download(pom: Path, to: Path, options: Sequence[str]) -> None:
         shutil.rmtree(to, ignore_errors=True)  # Maven would keep a partially copied jar
         try:
             _run("mvn", "-q", "-B", "-U", "-f", str(pom), *options,
-                 "dependency:copy-dependencies", f"-DoutputDirectory={to}")  # fmt: skip
+                 "dependency:copy-dependencies", f"-DoutputDirectory={to}",
+                 environment=installer_environment())  # fmt: skip
             break
         except AssertionError:
             if attempt == _DOWNLOADS_MAX:
@@ -188,9 +190,11 @@ def _download(pom: Path, to: Path, options: Sequence[str]) -> None:
             time.sleep(5 * attempt)
 
 
-def _run(*command: str) -> None:
+def _run(*command: str, environment: Mapping[str, str] | None = None) -> None:
     try:
-        done = subprocess.run(command, capture_output=True, text=True, timeout=600, check=False)
+        done = subprocess.run(
+            command, env=environment, capture_output=True, text=True, timeout=600, check=False
+        )
     except subprocess.TimeoutExpired as late:
         raise AssertionError(str(late)) from None
     assert done.returncode == 0, f"{command[0]} failed: {(done.stdout + done.stderr)[-2000:]}"

@@ -23,6 +23,7 @@ from pathlib import Path
 
 from tests.released.offered import GOLDEN_JSON, GOLDEN_METRICS
 from tests.released.stored import HERE, packed, user_files
+from tests.support.child_site.local_network import installer_environment
 
 REPOSITORY = HERE.parents[1]
 LISTER = "tests/released/offered.py"
@@ -40,7 +41,8 @@ def interpreter_of(release: Path) -> str:
     theirs, ours = ((top / "requirements.lock").read_text().splitlines() for top in (release, REPOSITORY))
     if set(theirs) <= set(ours):
         return sys.executable
-    subprocess.run(["make", "-C", str(release), "setup"], check=True, stdout=sys.stderr)
+    setup = ["make", "-C", str(release), "setup"]
+    subprocess.run(setup, check=True, stdout=sys.stderr, env=installer_environment())
     return str(release / ".venv/bin/python")
 
 

@@ -1,4 +1,4 @@
-"""A pytest plugin that makes tests independent of the machine: its settings, its disk and its load."""
+"""A pytest plugin that makes tests independent of the machine: its settings, disk, network and load."""
 
 import os
 import tempfile
@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.child_site import fixed_disk
+from tests.support.child_site import fixed_disk, local_network, python_path
 from tests.support.forking import process
 from tests.support.tiers import TESTS, Tier, tier_of
 
@@ -44,8 +44,10 @@ def pytest_configure(config: pytest.Config) -> None:
     _hide_user_settings(Path(private.name))
 
     os.statvfs = fixed_disk.statvfs
-    paths = (str(Path(fixed_disk.__file__).parent), *os.environ.get("PYTHONPATH", "").split(os.pathsep))
-    os.environ["PYTHONPATH"] = os.pathsep.join(dict.fromkeys(filter(None, paths)))
+    if local_network.VARIABLE not in os.environ:  # otherwise this is a child, which is guarded already
+        os.environ[local_network.VARIABLE] = local_network.network_namespace()
+        local_network.install()
+    os.environ["PYTHONPATH"] = python_path(*filter(None, os.environ.get("PYTHONPATH", "").split(os.pathsep)))
 
     config.stash[_FORK_SERVER] = process.ForkServer(Path(private.name))
     config.add_cleanup(config.stash[_FORK_SERVER].close)

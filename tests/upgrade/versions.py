@@ -8,13 +8,14 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from tests.released.make import REPOSITORY, Release
+from tests.support.child_site import python_path
 from tests.support.polling import eventually
 
 
 class Version:
     def __init__(self, directory=REPOSITORY, python=sys.executable):
         self.directory = directory
-        self.program = ["env", f"PYTHONPATH={directory}", python, "-m", "bkctl"]
+        self.program = ["env", f"PYTHONPATH={python_path(directory)}", python, "-m", "bkctl"]
 
     @classmethod
     def build(cls, commit, directory):
