@@ -298,8 +298,9 @@ def _autorecovery_metrics(settings: BookieSettings) -> "AutorecoveryMetrics | No
 def _start_autorecovery(server: "BookieServer", metrics: "AutorecoveryMetrics") -> asyncio.Task[None]:
     from bkctl.autorecovery.service import run_embedded_autorecovery
 
-    memory_bytes = server.view.budget.replication_bytes
-    work = run_embedded_autorecovery(server.view.reloader, server.bookie_id, metrics, memory_bytes)
+    view = server.view
+    memory_bytes = view.budget.replication_bytes
+    work = run_embedded_autorecovery(view.reloader, server.bookie_id, metrics, memory_bytes, view.instance_id)
     return asyncio.create_task(work, name="autorecovery")
 
 

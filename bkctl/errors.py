@@ -14,7 +14,7 @@ All of them derive from `BkctlError`. The exit codes are those of the command li
     ├── BookieStartError             a bookie cannot start; see BookieExitCode
     ├── MetadataStoreError           a metadata operation failed
     │   ├── MetadataUnreachableError     the store is unavailable or timed out           (exit 6)
-    │   ├── MetadataLostError            the session expired, or the store was replaced
+    │   ├── MetadataLostError            the session expired or was closed
     │   ├── MetadataAccessError          authentication or authorization failed          (exit 5)
     │   ├── NoClusterError               there is no cluster at the ledgers root         (exit 3)
     │   ├── MetadataMigrationError       Pulsar is migrating or has migrated the store   (exit 4)
@@ -134,7 +134,7 @@ class MetadataUnreachableError(MetadataStoreError):
 
 
 class MetadataLostError(MetadataStoreError):
-    """The session has expired, or the store is no longer the one that was opened.
+    """The session has ended, or the store no longer shows the cluster that was opened.
 
     This never means that the cluster is empty.
     """

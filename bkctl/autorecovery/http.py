@@ -15,6 +15,7 @@ from bkctl.autorecovery.metrics import AutorecoveryMetrics
 from bkctl.config.bookie import BookieSettings, open_services_warning
 from bkctl.errors import BookieStartError, MetadataStoreError
 from bkctl.metadata.event_history import EventQueue
+from bkctl.metadata.retry import is_temporary
 from bkctl.metadata.store import MetadataStore
 from bkctl.types import BookieId
 
@@ -71,6 +72,8 @@ class AutorecoveryHttpService:
             try:
                 return await store.cookies.read_bytes(self._name) is not None
             except MetadataStoreError as error:
+                if not is_temporary(error):
+                    raise
                 log.info("the HTTP server is waiting for the metadata store: %s", error)
                 await asyncio.sleep(_RETRY_S)
 

@@ -7,6 +7,7 @@ import asyncio
 import logging
 
 from bkctl.errors import CorruptDataError, MetadataStoreError
+from bkctl.metadata.retry import is_temporary
 from bkctl.metadata.store import MetadataStore
 from bkctl.runtime.tasks import wait_for
 
@@ -30,6 +31,8 @@ async def keep_maintenance(store: MetadataStore) -> None:
                 log.warning("%s", error)
                 wait_s = None
             except MetadataStoreError as error:
+                if not is_temporary(error):
+                    raise
                 log.debug("cannot check the maintenance of bookies: %s", error)
                 wait_s = _RETRY_S
             await wait_for(changed, wait_s)

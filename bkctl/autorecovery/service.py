@@ -26,10 +26,12 @@ from bkctl.autorecovery.worker.throttle import MEMORY_BYTES, ReplicationThrottle
 from bkctl.client.bookkeeper import BookKeeper, client_over
 from bkctl.client.config_check import log_warnings
 from bkctl.client.factory import configure_process, open_store
+from bkctl.client.settings import ClientSettings
 from bkctl.config.bookie import BookieSettings
 from bkctl.config.security import client_conf_of
 from bkctl.errors import BkctlError
 from bkctl.formats.underreplication import Check
+from bkctl.metadata.identity import ending_on_permanent_errors
 from bkctl.metadata.store import MetadataStore
 from bkctl.replicas.checker import LedgerChecker
 from bkctl.runtime.rate_limiter import RateLimiter
@@ -60,19 +62,22 @@ async def run_autorecovery(
     *,
     in_flight_bytes: int = MEMORY_BYTES,
     reloader: Reloader | None = None,
+    instance_id: str | None = None,
 ) -> None:
     """Run until cancelled. `beside` starts once the cluster is found, and runs for as long.
 
-    The rates and the intervals follow the settings of `reloader`.
+    The rates and the intervals follow the settings of `reloader`. If `instance_id` is given, the cluster
+    must have it.
 
-    Raises BkctlError if the cluster does not exist, if its markers have another layout, or if the placement
-    settings cannot be honoured.
+    Raises BkctlError after a permanent error of the metadata store, if the cluster's markers have another
+    layout, or if the placement settings cannot be honoured.
     """
     log_warnings(settings)
     # A process of its own also uses the context that named its cluster. In a bookie this changes nothing.
     configure_process(client_conf_of(settings), process_access())
-    store = await open_store(settings.metadata_uri, session_timeout_ms=settings.zk_timeout_ms)
-    async with AsyncExitStack() as opened:
+    session = ClientSettings(session_timeout_ms=settings.zk_timeout_ms, instance_id=instance_id or "")
+    async with ending_on_permanent_errors(), AsyncExitStack() as opened:
+        store = await open_store(settings.metadata_uri, session)
         client = await opened.enter_async_context(client_over(store))
         client.chooser.require_policy()
         store.migration.join(f"autorecovery {name}")
@@ -169,14 +174,26 @@ def _checks(
 
 
 async def run_embedded_autorecovery(
-    reloader: Reloader, name: BookieId, metrics: AutorecoveryMetrics, memory_bytes: int
+    reloader: Reloader,
+    name: BookieId,
+    metrics: AutorecoveryMetrics,
+    memory_bytes: int,
+    instance_id: str | None = None,
 ) -> None:
-    """Run autorecovery inside a bookie. A failure is logged and retried, and the bookie continues."""
+    """Run autorecovery inside a bookie of the cluster `instance_id`.
+
+    Even a permanent failure is only logged and retried, because the bookie can still serve its data.
+    """
     while True:
         try:
             # An entry is in memory twice: as it was read, and as it is sent.
             await run_autorecovery(
-                reloader.settings, name, metrics, in_flight_bytes=memory_bytes // 2, reloader=reloader
+                reloader.settings,
+                name,
+                metrics,
+                in_flight_bytes=memory_bytes // 2,
+                reloader=reloader,
+                instance_id=instance_id,
             )
         except BkctlError as error:
             log.error("autorecovery stopped and restarts in %.0f s: %s", _RETRY_S, error)

@@ -123,10 +123,13 @@ def run(coroutine: Coroutine[Any, Any, T], *, busy: bool = False, follows: bool 
     another signal.
 
     `follows` is for a coroutine that waits for more output, as every command does with --watch. It is
-    cancelled when the reader of stdout exits, and BrokenPipeError is raised.
+    cancelled when the reader of stdout exits, and BrokenPipeError is raised. A permanent error of the
+    metadata store ends it too.
     """
     options = global_options()
     _configure_logging(options)
+    if follows:
+        coroutine = _until_permanent_error(coroutine)
     if follows or options.watch:
         coroutine = _while_output_is_read(coroutine)
     if (running := click.get_current_context(silent=True)) is not None:
@@ -134,6 +137,13 @@ def run(coroutine: Coroutine[Any, Any, T], *, busy: bool = False, follows: bool 
     with command_loop() as loop:
         # The clients of a server or a load generator must be independent of each other.
         return loop.run(_bounded(coroutine, options, loop), busy=busy, shares_sessions=not _is_server())
+
+
+async def _until_permanent_error(coroutine: Coroutine[Any, Any, T]) -> T:
+    from bkctl.metadata.identity import ending_on_permanent_errors
+
+    async with ending_on_permanent_errors():
+        return await coroutine
 
 
 async def _while_output_is_read(coroutine: Coroutine[Any, Any, T]) -> T:

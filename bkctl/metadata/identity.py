@@ -6,12 +6,16 @@ Invariants:
    interruption of its connection. It never continues with another cluster.
 2. A context or a shell accepts a new id only if the user has replaced its cluster through bkctl.
 3. A store without a readable id passes the checks, so that it can be initialized, restored or repaired.
+4. No caller waits for a session that has failed permanently.
 """
 
+import asyncio
 import contextlib
+import copy
 import logging
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from contextvars import ContextVar
+from functools import partial
 
 from bkctl.config.contexts import Context, contexts_of_cluster, read_contexts
 from bkctl.config.instances import (
@@ -23,12 +27,26 @@ from bkctl.config.instances import (
     read_replacements,
     record_replacement,
 )
-from bkctl.errors import CorruptDataError, MetadataAccessError, MetadataLostError, WrongClusterError
+from bkctl.errors import (
+    BkctlError,
+    CorruptDataError,
+    MetadataAccessError,
+    MetadataStoreError,
+    NoClusterError,
+    NoNodeError,
+    WrongClusterError,
+)
 from bkctl.formats.service_uri import ServiceUri, is_same_address
 from bkctl.metadata.api import CreateOp, DeleteOp, MetadataTree, Node, Op, SessionState, Stat, Watcher
 from bkctl.metadata.cluster import read_instance_id
 from bkctl.metadata.migration_guard import reading_ahead
+from bkctl.metadata.retry import RETRY_DELAY_S, RetryPolicy, is_temporary
+from bkctl.metadata.watcher import watching
 from bkctl.metadata.wrapped_tree import WrappedTree
+from bkctl.runtime.tasks import cancel, supervised
+
+# A new session can be rejected once or twice, for example until its expired ticket has been renewed.
+_REJECTIONS_MAX = 5
 
 log = logging.getLogger(__name__)
 
@@ -148,11 +166,35 @@ def check_for(uri: str) -> ClusterCheck | None:
     return None if lookup is None else lookup(uri)
 
 
+_failures: ContextVar[asyncio.Queue[BkctlError] | None] = ContextVar("session failures", default=None)
+
+
+@contextlib.asynccontextmanager
+async def ending_on_permanent_errors() -> AsyncIterator[None]:
+    """Cancel the block and raise the error as soon as a guarded session that it has opened fails permanently.
+
+    This is for work that runs indefinitely, and that may be idle or may tolerate failed requests. Its
+    sessions also watch the instance id, because a format does not interrupt their connections.
+    """
+    failures = asyncio.Queue[BkctlError]()
+
+    async def raise_first() -> None:
+        raise await failures.get()
+
+    token = _failures.set(failures)
+    try:
+        async with supervised(raise_first):
+            yield
+    finally:
+        _failures.reset(token)
+
+
 class IdentityGuard(WrappedTree):
     """A tree that keeps its session on one cluster, and records if that session replaces the cluster.
 
     Opening raises WrongClusterError unless the cluster passes `check`, and has the id `required` if that is
-    given. While a later connection leads to another cluster, requests raise MetadataLostError.
+    given. Requests raise it too while a later connection leads to another cluster. If the store keeps
+    rejecting new sessions, requests and `connected` raise the reason.
     """
 
     def __init__(
@@ -164,6 +206,10 @@ class IdentityGuard(WrappedTree):
         self._instance_id: str | None = None
         self._state_changes = 0
         self._verified_at: int | None = None  # the number of state changes before the latest check
+        self._rejections = 0  # the consecutive attempts to reopen that have failed permanently
+        self._rejection = MetadataStoreError()  # the latest reason, which counts while `_rejected` is set
+        self._rejected = asyncio.Event()
+        self._watching: asyncio.Task[None] | None = None
         tree.on_session(self._count_state_change)
 
     def _count_state_change(self, _state: SessionState) -> None:
@@ -174,19 +220,78 @@ class IdentityGuard(WrappedTree):
             await self._tree.open()
             await self._verify()
 
+    async def reopen(self) -> None:
+        try:
+            await self._tree.reopen()
+        except MetadataStoreError as error:
+            self._rejections = 0 if is_temporary(error) else self._rejections + 1
+            if self._rejections >= _REJECTIONS_MAX:
+                self._rejection = error
+                self._rejected.set()
+            raise
+        self._rejections = 0
+        self._rejected.clear()
+
+    async def connected(self) -> None:
+        if self.session_state is not SessionState.CONNECTED:
+            async with supervised(self._raise_once_rejected):
+                await self._tree.connected()
+
+    async def _raise_once_rejected(self) -> None:
+        await self._rejected.wait()
+        self._require_accepted()
+
+    def _require_accepted(self) -> None:
+        if self._rejected.is_set() and self.session_state is SessionState.LOST:
+            raise copy.copy(self._rejection)  # so that the callers do not share one traceback
+
+    async def close(self) -> None:
+        try:
+            await cancel([self._watching])
+        finally:
+            await self._tree.close()
+
     async def _verify(self) -> None:
+        self._require_accepted()
         while self._verified_at != self._state_changes:
             state_changes = self._state_changes
             found = await identify(self._tree, self._uri.root)
             if self._instance_id is None:
                 self.admit(found)
-            elif found is not None:
-                try:
-                    remedy = f"check where {self._uri.text} leads, or connect again to accept it"
-                    require_same_cluster(self._instance_id, found, "this session", remedy)
-                except WrongClusterError as error:
-                    raise MetadataLostError(str(error)) from error  # callers wait as during an outage
+            elif found is None:
+                return  # the next request checks again, because another cluster may be created here
+            else:
+                self._require_same(found)
             self._verified_at = state_changes
+
+    def _require_same(self, found: str) -> None:
+        remedy = f"check where {self._uri.text} leads, or connect again to accept it"
+        require_same_cluster(self._instance_id, found, "this session", remedy)
+
+    async def _report_permanent_error(self, failures: asyncio.Queue[BkctlError]) -> None:
+        """Read the instance id after each change and each interruption, until that fails permanently."""
+        while True:
+            changed = asyncio.Event()
+            try:
+                with watching(self._tree, changed) as watcher:
+                    await RetryPolicy(self, None).call(partial(self._check_instance_id, watcher))
+                    await changed.wait()
+            except MetadataStoreError as error:
+                if not is_temporary(error):
+                    failures.put_nowait(error)
+                    return
+                await asyncio.sleep(RETRY_DELAY_S)
+
+    async def _check_instance_id(self, watcher: Watcher) -> None:
+        self._require_accepted()
+        try:
+            node = await self._tree.get(self._path, watcher)
+        except NoNodeError:
+            raise NoClusterError(
+                f"the cluster {self._instance_id} is no longer at {self._uri.text}; if the store has lost its"
+                " data, restore a backup with: bkctl metadata restore"
+            ) from None
+        self._require_same(node.data.decode(errors="replace").strip())
 
     def admit(self, found: str | None) -> None:
         """Check the first cluster that the session reaches. Raises WrongClusterError."""
@@ -198,6 +303,9 @@ class IdentityGuard(WrappedTree):
         if self._check is not None:
             self._check.verify(found)
         self._instance_id = found
+        if (failures := _failures.get()) is not None and self._watching is None:
+            reporting = self._report_permanent_error(failures)
+            self._watching = asyncio.create_task(reporting, name="watch the instance id")
 
     @contextlib.contextmanager
     def _writing(self, path: str, data: bytes) -> Iterator[None]:

@@ -34,6 +34,7 @@ from bkctl.errors import (
     NodeExistsError,
     NoNodeError,
     NoSuchLedgerOnMetadataServerError,
+    WrongClusterError,
 )
 from bkctl.formats import ledger_metadata
 from bkctl.formats.layout import Layout
@@ -331,7 +332,8 @@ class LedgerManager:
         uncertain data.
 
         Raises:
-            MetadataLostError: the cluster has been deleted or replaced.
+            MetadataLostError: the cluster has been deleted.
+            WrongClusterError: the cluster has been replaced.
             CorruptDataError: there is a stray node, and `stray` is not set.
         """
         self._tree.expect_scan()
@@ -526,7 +528,7 @@ class LedgerManager:
         if self._instance_id is None:
             self._instance_id = instance_id
         elif self._instance_id != instance_id:
-            raise MetadataLostError(f"{self._root} now holds a different cluster (INSTANCEID changed)")
+            raise WrongClusterError(f"{self._root} now holds a different cluster (INSTANCEID changed)")
 
 
 class _Walk:

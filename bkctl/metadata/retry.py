@@ -1,4 +1,4 @@
-"""Retries metadata operations while the store is unavailable.
+"""Decides which errors of the metadata store are temporary, and retries operations during an outage.
 
 A call fails without a result if the connection is down, the store is unresponsive, or the session was lost. A
 session is also lost if this process stalls for the session timeout, and a new one is opened shortly
@@ -9,7 +9,15 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import TypeVar
 
-from bkctl.errors import BkctlError, MetadataLostError, MetadataUnreachableError
+from bkctl.errors import (
+    BkctlError,
+    MetadataAccessError,
+    MetadataLostError,
+    MetadataStoreError,
+    MetadataUnreachableError,
+    NoClusterError,
+    RefusedError,
+)
 from bkctl.metadata.api import MetadataTree, SessionState
 from bkctl.runtime import running_time
 from bkctl.runtime.backoff import Backoff
@@ -20,6 +28,18 @@ STORE_UNAVAILABLE = (MetadataUnreachableError, MetadataLostError)
 RETRY_DELAY_S, _PAUSE_S_MAX = 0.2, 2.0  # backoff for when no session event signals the recovery
 
 T = TypeVar("T")
+
+
+def is_temporary(error: BaseException) -> bool:
+    """Return whether `error` is a failure of the store that may pass by itself: an outage or a lost race.
+
+    A missing or different cluster, a denied access and a rejected operation are permanent, because a person
+    must act. A process that cannot work without the store ends with such an error instead of retrying.
+    """
+    if isinstance(error, STORE_UNAVAILABLE):
+        return True
+    is_permanent = isinstance(error, NoClusterError | MetadataAccessError | RefusedError)
+    return isinstance(error, MetadataStoreError) and not is_permanent
 
 
 class RetryPolicy:

@@ -11,7 +11,7 @@ from contextlib import aclosing
 from functools import partial
 from itertools import groupby
 
-from bkctl.errors import MetadataLostError
+from bkctl.errors import WrongClusterError
 from bkctl.formats import rack_map
 from bkctl.formats.ledger_id import ID_PREFIX
 from bkctl.formats.ledger_path import ManagerType, is_ledger_child
@@ -119,7 +119,7 @@ class TreeWalk:
 async def walk_nodes(tree: MetadataTree, root: str, manager: ManagerType) -> AsyncGenerator[StoredNode]:
     """Yield the rack mapping and all persistent nodes below `root`, sorted by `order`.
 
-    Raises NoClusterError, MetadataLostError or MetadataUnreachableError.
+    Raises NoClusterError, WrongClusterError, MetadataLostError or MetadataUnreachableError.
     """
     instance_id, racks, top, names = await tree.after_sync(
         root,
@@ -149,7 +149,7 @@ async def walk_nodes(tree: MetadataTree, root: str, manager: ManagerType) -> Asy
                     elif outline and outline.has_children(path):
                         yield StoredNode(path, b"")  # a missing parent in a flat store
     if instance_id != await read_instance_id(tree, root):
-        raise MetadataLostError(f"{root} now holds a different cluster (INSTANCEID changed)")
+        raise WrongClusterError(f"{root} now holds a different cluster (INSTANCEID changed)")
 
 
 async def _rack_mapping(tree: MetadataTree, root: str) -> tuple[str, Node] | None:

@@ -9,7 +9,7 @@ from functools import partial
 
 from bkctl.errors import BookKeeperError, CorruptDataError, MetadataLostError, MetadataStoreError
 from bkctl.metadata.api import MetadataTree, Watcher, WatchEvent
-from bkctl.metadata.retry import RetryPolicy
+from bkctl.metadata.retry import RetryPolicy, is_temporary
 from bkctl.runtime.tasks import cancel
 
 RETRY_DELAY_MS = 200  # the delay after a failed read, as in Apache BookKeeper
@@ -48,6 +48,7 @@ class WatchTasks:
 
 
 async def _watch_loop(tree: MetadataTree, what: str, read: Read) -> None:
+    logged = ""
     while True:
         changed = asyncio.Event()
         with watching(tree, changed) as watcher:
@@ -59,7 +60,11 @@ async def _watch_loop(tree: MetadataTree, what: str, read: Read) -> None:
             except MetadataLostError:  # the tree is closed
                 return
             except MetadataStoreError as exc:
-                log.debug("reading %s again in %d ms: %s", what, RETRY_DELAY_MS, exc)
+                if is_temporary(exc):
+                    log.debug("reading %s again in %d ms: %s", what, RETRY_DELAY_MS, exc)
+                elif str(exc) != logged:  # the watch continues, because its process may still serve data
+                    logged = str(exc)
+                    log.warning("cannot follow %s: %s", what, exc)
                 await asyncio.sleep(RETRY_DELAY_MS / 1000)
                 continue
             except Exception:  # an ended watch would leave its users waiting for a change forever

@@ -12,7 +12,7 @@ from bkctl.errors import (
     BkctlError,
     ConflictError,
     CorruptDataError,
-    MetadataLostError,
+    MetadataStoreError,
     NodeExistsError,
     NoNodeError,
     NotFoundError,
@@ -26,7 +26,7 @@ from bkctl.formats.log_segment import LogSegment, is_segment_name
 from bkctl.metadata.api import CreateOp, MetadataTree, Op, Watcher
 from bkctl.metadata.api import Node as StoredNode
 from bkctl.metadata.clock import store_time_ms
-from bkctl.metadata.retry import RETRY_DELAY_S, STORE_UNAVAILABLE, RetryPolicy
+from bkctl.metadata.retry import RETRY_DELAY_S, STORE_UNAVAILABLE, RetryPolicy, is_temporary
 from bkctl.metadata.scan import list_children, read_nodes
 from bkctl.runtime.backoff import Backoff
 from bkctl.runtime.batches import batched
@@ -110,19 +110,22 @@ class StreamStore:
         return task
 
     async def clean_up(self, work: Callable[[], Awaitable[None]]) -> None:
-        """Repeat `work` until it succeeds or the store is closed, even if the caller stops waiting."""
+        """Repeat `work` until it succeeds or the store is unusable, even if the caller stops waiting."""
         if not self._is_closed:
             await asyncio.shield(self.spawn(self._repeat(work)))
 
     async def _repeat(self, work: Callable[[], Awaitable[None]]) -> None:
         backoff = Backoff(RETRY_DELAY_S, _CLEAN_UP_PAUSE_S_MAX)
-        with suppress(MetadataLostError):  # the tree is closed
+        with suppress(MetadataStoreError):  # the tree is closed, or has failed permanently
             while True:
                 await self.tree.connected()
                 try:
                     await work()
                     return
                 except BkctlError as error:
+                    if isinstance(error, MetadataStoreError) and not is_temporary(error):
+                        log.warning("namespace %s: a clean-up has failed: %s", self.root, error)
+                        return
                     log.info("namespace %s: repeating a clean-up: %s", self.root, error)
                 await asyncio.sleep(backoff.take())
 

@@ -5,7 +5,7 @@ import logging
 from collections.abc import Callable
 
 from bkctl.client.settings import ClientSettings
-from bkctl.errors import MetadataUnreachableError
+from bkctl.errors import MetadataStoreError, MetadataUnreachableError
 from bkctl.metadata.retry import STORE_UNAVAILABLE
 from bkctl.runtime import running_time
 from bkctl.runtime.ending import Ending, Step, when_dropped
@@ -51,8 +51,12 @@ class WriterLifetime:
     # -- the lock ------------------------------------------------------------------------------------
 
     async def stop_on_eviction(self) -> None:
-        await self._lock.wait_evicted()
-        self.sender.stop(stream_taken_error(self.sender.name))
+        try:
+            await self._lock.wait_evicted()
+        except MetadataStoreError as error:  # the lock waits out an outage, so this error is permanent
+            self.sender.stop(error)
+        else:
+            self.sender.stop(stream_taken_error(self.sender.name))
 
     async def reacquire_lock(self) -> None:
         """Reacquire the lock after the session has expired, or stop if another writer has it."""

@@ -12,7 +12,13 @@ from pathlib import Path
 
 import pytest
 
-from bkctl.errors import BadInputError, CorruptDataError, MetadataLostError, MetadataUnreachableError
+from bkctl.errors import (
+    BadInputError,
+    CorruptDataError,
+    MetadataLostError,
+    MetadataUnreachableError,
+    WrongClusterError,
+)
 from bkctl.metadata.api import EventKind, SessionState
 from bkctl.metadata.drivers.sqlite import SqliteTree
 from bkctl.metadata.drivers.sqlite_database import SCHEMA
@@ -108,7 +114,7 @@ async def test_a_session_does_not_move_into_another_store(
     trouble(path)
     with pytest.raises(MetadataLostError):
         await tree.sync("/")
-    with pytest.raises((MetadataLostError, MetadataUnreachableError), match=str(path)):
+    with pytest.raises((MetadataLostError, MetadataUnreachableError, WrongClusterError), match=str(path)):
         await tree.reopen()
     assert tree.session_state is SessionState.LOST
     await tree.close()

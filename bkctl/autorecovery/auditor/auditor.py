@@ -18,6 +18,7 @@ from bkctl.autorecovery.session_guard import SessionGuard
 from bkctl.autorecovery.statistics import AuditorStatistics
 from bkctl.client.bookkeeper import BookKeeper
 from bkctl.errors import BkctlError, MetadataStoreError
+from bkctl.metadata.retry import is_temporary
 from bkctl.metadata.underreplication import LostBookieDelay
 from bkctl.metadata.watcher import watching
 from bkctl.runtime.tasks import run_all, wait_for
@@ -72,7 +73,7 @@ class Auditor:
         return self._guard.active
 
     async def run(self) -> None:
-        """Run until cancelled. Raises CorruptDataError if the cluster's markers have another layout."""
+        """Run until cancelled. Raises the store's permanent errors, and those of `prepare`."""
         while True:
             try:
                 await self._store.tree.connected()
@@ -84,6 +85,8 @@ class Auditor:
                     await self._guard.run(self._work(), in_doubt)
                 log.info("%s may not be the auditor any more, and stops auditing", self._bookie_id)
             except MetadataStoreError as error:
+                if not is_temporary(error):
+                    raise
                 log.info("the auditor is waiting for the metadata store: %s", error)
                 await asyncio.sleep(_RETRY_S)
 

@@ -30,6 +30,7 @@ from bkctl.autorecovery.session_guard import SessionGuard
 from bkctl.errors import BkctlError, MetadataStoreError, NotEnoughBookiesError
 from bkctl.formats.entry import read_header
 from bkctl.metadata.gap_check import GapCheckNodes
+from bkctl.metadata.retry import is_temporary
 from bkctl.metadata.watcher import watching
 from bkctl.quorum.lac import NEGATIVE
 from bkctl.replicas.fragments import LedgerFragment
@@ -79,9 +80,12 @@ class GapCheck:
                 in_doubt = await self._nodes.wait_until_elected()
                 with watching(self._store.tree, in_doubt):
                     await self._guard.run(self._work(), in_doubt)
+            except MetadataStoreError as error:
+                if not is_temporary(error):
+                    raise
+                log.info("the gap check is waiting for the metadata store: %s", error)
             except BkctlError as error:
-                level = logging.INFO if isinstance(error, MetadataStoreError) else logging.WARNING
-                log.log(level, "the gap check is interrupted, and will continue: %s", error)
+                log.warning("the gap check is interrupted, and will continue: %s", error)
             await asyncio.sleep(_PAUSE_S)
 
     async def _work(self) -> None:

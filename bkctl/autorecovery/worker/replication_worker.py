@@ -24,10 +24,11 @@ from bkctl.autorecovery.worker.ledger_replicator import LedgerReplicator
 from bkctl.autorecovery.worker.queue import ReplicationQueue
 from bkctl.autorecovery.worker.ranking import Ranking
 from bkctl.autorecovery.worker.space_budget import NoSpaceError
-from bkctl.errors import BkctlError, MetadataStoreError, NoNodeError
+from bkctl.errors import BkctlError, MetadataAccessError, MetadataStoreError, NoNodeError
 from bkctl.metadata.copies import CopyRecords
 from bkctl.metadata.marker_watch import MarkerWatch
 from bkctl.metadata.registration import RegistrationClient
+from bkctl.metadata.retry import is_temporary
 from bkctl.metadata.store import MetadataStore
 from bkctl.metadata.underreplication import Underreplication
 from bkctl.metadata.watched_tree import WatchedTree
@@ -94,6 +95,8 @@ class ReplicationWorker:
                 await self._underreplication.prepare()
                 await self._guard.run(self._work(), asyncio.Event())
             except MetadataStoreError as error:
+                if not is_temporary(error):
+                    raise
                 log.info("the replication worker is waiting for the metadata store: %s", error)
             await asyncio.sleep(_RETRY_S)
 
@@ -247,9 +250,10 @@ class ReplicationWorker:
         clock = asyncio.get_running_loop().time
         try:
             wait_s = await self.statistics.measure_replication(self._replicator.replicate(ledger_id))
-        except MetadataStoreError:
-            raise
         except BkctlError as error:
+            # If only this ledger's node denies access, the other ledgers can still be repaired.
+            if isinstance(error, MetadataStoreError) and not isinstance(error, MetadataAccessError):
+                raise
             shortages = error.shortages if isinstance(error, NoSpaceError) else ()
             why = "no space" if shortages else str(error)  # without the figures, which keep changing
             wait_s, is_new = self._queue.failed(

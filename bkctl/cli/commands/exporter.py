@@ -11,7 +11,7 @@ from bkctl.cli.event_loop import run
 from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.shared.snapshots import Refresh, create_poller, open_store
 from bkctl.cli.traits import Traits
-from bkctl.errors import BadInputError, MetadataStoreError
+from bkctl.errors import BadInputError, MetadataStoreError, NoClusterError
 from bkctl.runtime.addresses import authority
 from bkctl.runtime.log_format import print_ready
 from bkctl.runtime.timestamps import now_ms
@@ -62,6 +62,8 @@ async def _serve(uri: str, host: str, port: int, refresh_s: float) -> None:
     import asyncio
 
     from bkctl.admin.http.server import HttpServer
+    from bkctl.metadata.identity import ending_on_permanent_errors
+    from bkctl.metadata.retry import is_temporary
     from bkctl.server.sd_notify import notify_ready
 
     latest = _LatestSnapshot(uri)
@@ -72,8 +74,12 @@ async def _serve(uri: str, host: str, port: int, refresh_s: float) -> None:
     try:
         while True:
             try:
-                await latest.follow(int(refresh_s * 1000))
+                async with ending_on_permanent_errors():
+                    await latest.follow(int(refresh_s * 1000))
             except MetadataStoreError as error:
+                # A store that has lost the cluster is an incident that the metrics must report.
+                if not (is_temporary(error) or isinstance(error, NoClusterError)):
+                    raise
                 latest.lost(error)
             await asyncio.sleep(refresh_s)
     finally:

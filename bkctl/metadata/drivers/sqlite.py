@@ -30,6 +30,7 @@ from bkctl.errors import (
     MetadataLostError,
     MetadataStoreError,
     MetadataUnreachableError,
+    WrongClusterError,
 )
 from bkctl.metadata.api import CreateOp, DeleteOp, Node, Op, SessionState, SetOp, Stat, Watcher
 from bkctl.metadata.drivers import sqlite_nodes
@@ -102,7 +103,7 @@ class _Worker:
         if before is not None:
             try:
                 database.check_continues(before)
-            except MetadataLostError:
+            except WrongClusterError:
                 database.close()
                 raise
             before.close()

@@ -28,6 +28,7 @@ from bkctl.errors import (
     CorruptDataError,
     MetadataLostError,
     MetadataUnreachableError,
+    WrongClusterError,
 )
 from bkctl.runtime.files import sync_directory
 from bkctl.runtime.timestamps import now_ms
@@ -163,18 +164,18 @@ class Database:
         inode, size_bytes = self._stat(MetadataLostError)
         if inode != self._inode:
             raise MetadataLostError(f"{self.path}: the metadata database was replaced by another file")
-        self._check_not_truncated(self._size_bytes, size_bytes)
+        self._check_not_truncated(self._size_bytes, size_bytes, MetadataLostError)
         self._size_bytes = size_bytes
 
     def check_continues(self, before: "Database") -> None:
-        """Raise MetadataLostError unless this is the store that `before` had open, and it has not shrunk."""
+        """Raise WrongClusterError unless this is the store that `before` had open, and it has not shrunk."""
         if self.instance != before.instance:
-            raise MetadataLostError(f"{self.path}: the file now holds another cluster's metadata")
-        self._check_not_truncated(before._size_bytes, self._size_bytes)
+            raise WrongClusterError(f"{self.path}: the file now holds another cluster's metadata")
+        self._check_not_truncated(before._size_bytes, self._size_bytes, WrongClusterError)
 
-    def _check_not_truncated(self, before_bytes: int, now_bytes: int) -> None:
+    def _check_not_truncated(self, before_bytes: int, now_bytes: int, error: type[BkctlError]) -> None:
         if now_bytes < before_bytes:
-            raise MetadataLostError(
+            raise error(
                 f"{self.path}: the metadata database was truncated from {before_bytes} to {now_bytes} bytes"
             )
 

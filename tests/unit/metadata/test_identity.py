@@ -1,15 +1,21 @@
 """Sessions and bindings behind a forwarded port, which can lead to another cluster at any time."""
 
+import itertools
 import uuid
 from contextlib import closing
+from functools import partial
 
 import pytest
 
 from bkctl.client import BookKeeper
 from bkctl.client.factory import fetch_instance_id
-from bkctl.errors import MetadataLostError, MetadataUnreachableError, WrongClusterError
+from bkctl.errors import MetadataAccessError, MetadataUnreachableError, WrongClusterError
+from bkctl.formats import service_uri
 from bkctl.formats.log_binding import Binding, encode_binding
 from bkctl.metadata.api import ANY_VERSION, SessionState
+from bkctl.metadata.drivers.memory import MemoryTree
+from bkctl.metadata.identity import IdentityGuard
+from bkctl.metadata.store import MetadataStore
 from bkctl.operations.metadata.new_cluster import create_cluster
 from bkctl.streams import LogNamespace
 from bkctl.streams.binding import bind_namespace
@@ -48,12 +54,12 @@ async def test_a_session_with_oxia_checks_its_cluster_after_an_interruption():
             for number in range(len(server.nodes)):
                 server.restart_node(number, 0)
             await tree.connected()
-            with pytest.raises(MetadataLostError, match="but this cluster is another"):
+            with pytest.raises(WrongClusterError, match="but this cluster is another"):
                 await tree.create("/change")
 
 
 @pytest.mark.zookeeper
-async def test_a_session_waits_while_its_address_leads_to_another_cluster(
+async def test_a_session_rejects_requests_while_its_address_leads_to_another_cluster(
     zookeeper_server, second_server, top
 ):
     async def forward_to(server):
@@ -72,7 +78,7 @@ async def test_a_session_waits_while_its_address_leads_to_another_cluster(
         tree = client.metadata.tree
         await forward_to(second_server)
         for request in tree.create, tree.exists:
-            with pytest.raises(MetadataLostError, match=await fetch_instance_id(uri_of(second_server, top))):
+            with pytest.raises(WrongClusterError, match=await fetch_instance_id(uri_of(second_server, top))):
                 await request(f"{top}/change")
         await forward_to(zookeeper_server)
         assert await tree.create(f"{top}/change") == f"{top}/change"
@@ -120,3 +126,28 @@ async def test_a_binding_to_other_servers_is_compared_by_instance_id(zookeeper_s
         await bind_namespace(store.tree, store.uri, path, servers=hosts, force=True)
     async with await LogNamespace.open(uri, path) as logs:
         assert logs.binding.servers == hosts
+
+
+@pytest.mark.instant
+@pytest.mark.parametrize("rejections", [4, 6])
+async def test_callers_wait_for_a_new_session_unless_the_store_keeps_rejecting_it(rejections):
+    inner = MemoryTree()
+    reopen, attempts = inner.reopen, itertools.count()
+
+    async def reject_at_first():
+        if next(attempts) < rejections:
+            raise MetadataAccessError("wrong password")
+        await reopen()
+
+    uri = "memory:///ledgers"
+    store = await MetadataStore.open(uri, create=True, tree=IdentityGuard(inner, service_uri.parse(uri)))
+    inner.reopen = reject_at_first
+    inner.expire_session()
+    if rejections > 4:
+        for call in store.tree.connected, partial(store.tree.exists, "/"):
+            with pytest.raises(MetadataAccessError, match="wrong password"):
+                await call()
+        await inner.connected()  # the store keeps trying, for a caller that does not end
+    await store.tree.connected()
+    assert await store.instance_id()
+    await store.close()

@@ -18,6 +18,7 @@ from bkctl.errors import (
     MetadataVersionError,
     NoNodeError,
     NoSuchLedgerOnMetadataServerError,
+    WrongClusterError,
 )
 from bkctl.formats import ledger_metadata
 from bkctl.formats.layout import DEFAULT_LAYOUT, layout_of
@@ -267,7 +268,7 @@ async def test_a_listing_never_mistakes_a_missing_cluster_for_an_empty_one() -> 
     _, tree, manager = await manager_of()
     assert await listed(manager) == []
     await tree.set(f"{ROOT}/INSTANCEID", b"another", ANY_VERSION)
-    with pytest.raises(MetadataLostError, match="a different cluster"):
+    with pytest.raises(WrongClusterError, match="a different cluster"):
         await listed(manager)
     nowhere = LedgerManager(tree, "/elsewhere", DEFAULT_LAYOUT)
     with pytest.raises(MetadataLostError, match="/elsewhere is gone"):
@@ -476,5 +477,5 @@ async def test_a_scan_fails_if_the_cluster_is_replaced_before_its_end() -> None:
     scan = manager.scan()
     await anext(scan)
     await tree.set(f"{ROOT}/INSTANCEID", b"another cluster", ANY_VERSION)
-    with pytest.raises(MetadataLostError):
+    with pytest.raises(WrongClusterError):
         await anext(scan)

@@ -8,7 +8,7 @@ from contextlib import ExitStack, aclosing
 
 import pytest
 
-from bkctl.errors import MetadataLostError, MetadataUnreachableError
+from bkctl.errors import MetadataUnreachableError, WrongClusterError
 from bkctl.formats import ledger_metadata
 from bkctl.formats.layout import layout_of
 from bkctl.formats.ledger_path import HYBRID_BOUNDARY, ManagerType, ledger_paths
@@ -193,7 +193,7 @@ async def test_an_incomplete_scan_leaves_no_task_and_never_seems_complete(ending
     else:
         await asyncio.sleep(100)  # the listing is complete by then
         tree.suspend() if ending == "outage" else await tree.set(f"{ROOT}/INSTANCEID", b"new", ANY_VERSION)
-        with pytest.raises(MetadataUnreachableError if ending == "outage" else MetadataLostError):
+        with pytest.raises(MetadataUnreachableError if ending == "outage" else WrongClusterError):
             async for _ in groups:
                 pass
     assert (asyncio.all_tasks(), tree.pace.requested_bytes) == ({asyncio.current_task()}, 0)

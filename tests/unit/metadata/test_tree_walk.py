@@ -6,7 +6,7 @@ import re
 
 import pytest
 
-from bkctl.errors import MetadataLostError, NoClusterError
+from bkctl.errors import NoClusterError, WrongClusterError
 from bkctl.formats.layout import DEFAULT_LAYOUT
 from bkctl.formats.ledger_path import ManagerType, parse_ledger_path
 from bkctl.formats.metadata_backup import StoredNode, order
@@ -74,7 +74,7 @@ async def test_a_walk_of_a_replaced_or_deleted_cluster_fails_instead_of_ending_e
     walk = walk_nodes(tree, ROOT, MANAGER)
     await anext(walk)
     await format_cluster(tree, ROOT, DEFAULT_LAYOUT)
-    with pytest.raises(MetadataLostError):
+    with pytest.raises(WrongClusterError):
         [node async for node in walk]
     with pytest.raises(NoClusterError):
         [node async for node in walk_nodes(tree, "/other", MANAGER)]

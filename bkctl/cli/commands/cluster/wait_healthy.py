@@ -141,13 +141,16 @@ class _Wait:
     async def until_healthy(self, refresh_s: float) -> str | None:
         """Wait until the cluster is healthy, or return the code of `fail_on` that appeared.
 
-        Raises NoClusterError, but not MetadataUnreachableError, because the store may come back.
+        Raises the permanent errors of the store, but waits during an outage.
         """
         import asyncio
 
+        from bkctl.metadata.identity import ending_on_permanent_errors
+
         while True:
             try:
-                return await self._look(refresh_s)
+                async with ending_on_permanent_errors():
+                    return await self._look(refresh_s)
             except (MetadataUnreachableError, MetadataLostError) as error:
                 self._tell({(_UNREACHABLE, ""): _unreachable(error)}, now_ms())
                 if _UNREACHABLE in self._fail_on:

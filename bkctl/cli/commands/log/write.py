@@ -143,8 +143,9 @@ def write(
         confirm.confirm_change(f"stops the program that writes stream {stream}, if there is one")
 
     async def append() -> Row:
+        from bkctl.metadata.identity import ending_on_permanent_errors
 
-        async with namespace_to_create_in(namespace, writes=True) as logs:
+        async with ending_on_permanent_errors(), namespace_to_create_in(namespace, writes=True) as logs:
             return await _write(
                 logs,
                 stream,
