@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import Collection
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 from dataclasses import dataclass, field
 
 from bkctl.autorecovery.auditor.bookie_check import ledger_bookies
@@ -137,12 +137,37 @@ def _moved(segment: Segment, targets: dict[Position, BookieId]) -> Segment:
 async def _count_missing(
     client: BookKeeper, target: BookieId, ledger_id: LedgerId, metadata: LedgerMetadata, stripe: Stripe
 ) -> int:
-    """Return how many entries of a stripe the target is known to lack."""
+    """Return how many entries of a stripe the target lacks. Only what it shows counts as copied."""
     try:
         async with running_time.timeout(client.settings.read_timeout_ms / 1000):
             stored = await client.pool.channel(target).list_entries(ledger_id, identity_of(metadata))
         return sum(gap.entries for gap in gaps_of(stored, stripe, stripe.entry_count).gaps)
     except NEGATIVE:
         return stripe.entry_count
-    except (BkctlError, TimeoutError):  # a guess must not reject a plan, and the copy checks the space again
-        return 0
+    except (BkctlError, TimeoutError):  # Apache BookKeeper's DbLedgerStorage provides no list
+        return await _count_missing_by_reads(client, target, ledger_id, stripe)
+
+
+async def _count_missing_by_reads(
+    client: BookKeeper, target: BookieId, ledger_id: LedgerId, stripe: Stripe
+) -> int:
+    """Search for the end of the copied part, which a copy writes in ascending order.
+
+    The bookie's last entry does not show it, because that may belong to a later segment.
+    """
+
+    async def has(entry_id: int) -> bool:
+        with suppress(*NEGATIVE):
+            await client.pool.channel(target).read_entry(ledger_id, entry_id)
+            return True
+        return False
+
+    low, high = stripe.first, stripe.last + 1  # the first missing entry is in this range
+    with suppress(BkctlError):  # then the rest counts as missing
+        while low < high:
+            middle = (low + high) // 2
+            if (entry_id := stripe.next_at(middle)) < high and await has(entry_id):
+                low = entry_id + 1
+            else:
+                high = middle
+    return stripe.entries().within(low, stripe.last).count

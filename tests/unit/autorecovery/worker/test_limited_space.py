@@ -311,10 +311,12 @@ async def test_the_remedy_for_a_lack_of_space_names_the_safe_way_first_and_the_r
         pytest.param([2 * SIZE], 2, True, id="both ledgers fit"),
     ],
 )
-async def test_a_plan_counts_the_rest_of_an_interrupted_copy(cluster, limits, ledgers, fits):
+@pytest.mark.parametrize("lists", [True, False], ids=["with lists", "without lists"])
+async def test_a_plan_counts_the_rest_of_an_interrupted_copy(cluster, limits, ledgers, fits, lists):
     *_, ledger_id = [await write(cluster) for _ in range(ledgers)]
     spare, *_ = [add_spare(cluster, limit) for limit in limits]
     spare.ledgers[ledger_id] = {each: cluster.bookies[B1].ledgers[ledger_id][each] for each in (0, 1)}
+    spare.lists = lists
     async with cluster.client() as client:
         admin, store, events = BookKeeperAdmin.from_client(client), client.metadata, []
         index = (await read_metadata(client, ledger_id)).last_segment.ensemble.index(B1)
