@@ -390,6 +390,7 @@ class BookKeeper:
             turn=self.turn,
             rounds=self.rounds,
             counters=self.counters,
+            may_reuse_id=wanted_id is not None,
             **self._shared,
         )
         return self._adopt(writer)

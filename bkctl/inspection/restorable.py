@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 from bkctl.client.bookkeeper import BookKeeper
 from bkctl.client.reachability import require_bookies
-from bkctl.errors import MetadataSerializationError
+from bkctl.errors import BookKeeperError, MetadataSerializationError
 from bkctl.formats.entry import Digester
 from bkctl.inspection.bookie_status import BOOKIES_AT_ONCE, query_bookies
 from bkctl.inspection.diagnosis import DiagnosisCode, diagnose
@@ -23,6 +23,7 @@ from bkctl.inspection.facts import (
 from bkctl.inspection.replicas import survey_bookie, survey_metadata
 from bkctl.inspection.survey_batch import shared_read
 from bkctl.metadata.decommissioned import first_decommissioned
+from bkctl.replicas.membership import MembershipCheck, OtherLedgerError
 from bkctl.runtime.tasks import map_concurrently, together
 from bkctl.types import BookieId, LedgerId, LedgerMetadata
 
@@ -120,6 +121,28 @@ async def check_successor(
 
     Raises MetadataStoreError.
     """
+    lack, other = await together(
+        _find_lack(client, ledger_id, metadata, bookie_id),
+        _find_other_ledger(client, ledger_id, metadata, bookie_id),
+    )
+    if isinstance(other, OtherLedgerError):
+        return str(other)
+    return lack or (None if other is None else f"{bookie_id} does not report its entries: {other}")
+
+
+async def _find_other_ledger(
+    client: BookKeeper, ledger_id: LedgerId, metadata: LedgerMetadata, bookie_id: BookieId
+) -> BookKeeperError | None:
+    try:
+        await MembershipCheck(client, ledger_id, metadata, bookie_id).without_copy()
+    except BookKeeperError as error:
+        return error
+    return None
+
+
+async def _find_lack(
+    client: BookKeeper, ledger_id: LedgerId, metadata: LedgerMetadata, bookie_id: BookieId
+) -> str | None:
     found = await survey_bookie(client, ledger_id, metadata, bookie_id)
     status = found.statuses[bookie_id]
     if found.missing:

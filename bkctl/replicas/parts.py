@@ -13,7 +13,6 @@ from bkctl.formats.entry_set import EntrySet
 from bkctl.formats.ledger_identity import identity_of
 from bkctl.metadata.copies import CopyRecords
 from bkctl.replicas.fragments import (
-    LedgerFragment,
     find_missing_fragments,
     movable_ranges,
     with_replacement,
@@ -36,25 +35,6 @@ async def bookies_with_parts(
     """Return the targets of the unfinished copies, and whether each one's part may be used."""
     records = CopyRecords(client.metadata.tree, client.metadata.root)
     return await records.parts(ledger_id, identity_of(metadata))
-
-
-async def has_unproven(
-    client: BookKeeper,
-    ledger_id: LedgerId,
-    metadata: LedgerMetadata,
-    fragment: LedgerFragment,
-    target: BookieId,
-    given_up: EntrySet,
-) -> bool:
-    """Return whether the new bookie of a fragment has given-up entries that may be an earlier ledger's.
-
-    A copy cannot overwrite them, so readers would receive them. Raises ReadError if it does not respond.
-    """
-    replaced = with_replacement(metadata, fragment, target)
-    if replaced is None or (await bookies_with_parts(client, ledger_id, metadata)).get(target):
-        return False
-    lacking = await find_unreadable(client, ledger_id, replaced, {target}, given_up)
-    return bool(given_up - lacking.entries)
 
 
 async def plan_rescue(

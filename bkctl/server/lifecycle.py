@@ -210,7 +210,9 @@ class BookieServer:
         self.deletions = assembly.new_deletions(
             settings, disks, self.guard, self.retained, lambda ledger_id: self.bookie.delete_ledger(ledger_id)
         )
-        self.identifier = LedgerIdentifier(storage, self.guard, settings.gc_metadata_reads_per_s)
+        self.identifier = LedgerIdentifier(
+            context.bookie_id, storage, self.guard, settings.gc_metadata_reads_per_s
+        )
         self.known_fences = KnownFences(context.bookie_id, storage)
         self._startup_scan = StartupScan(store, self.known_fences, settings.gc_metadata_reads_per_s)
         markers = ReplicaMarkers(store, context.bookie_id, lambda: directories.record)
@@ -228,7 +230,9 @@ class BookieServer:
             OverwriteLookup(self.guard, peers, tasks.spawn),
         )
         self.statistics = self.bookie.statistics
-        self.successions: Successions = Successions(self.bookie, self.deletions, self.flush, tasks.spawn)
+        self.successions: Successions = Successions(
+            context.bookie_id, self.bookie, self.deletions, self.flush, tasks.spawn
+        )
         self.reads = assembly.new_read_processor(context, self.bookie, self.successions)
         self.listener = assembly.new_listener(
             view, self.bookie, self.reads, self.successions, credentials, self.capacity

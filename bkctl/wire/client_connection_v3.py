@@ -26,7 +26,7 @@ from bkctl.formats.request_v3 import (
     status_of,
 )
 from bkctl.formats.result_code import ResultCode, error_from_status, explain_unauthenticated
-from bkctl.wire.events import AddRejected, AddsStored, Event, IdState, LongPollResponse, Response
+from bkctl.wire.events import AddRejected, AddsStored, Contents, Event, IdState, LongPollResponse, Response
 
 
 class _Pending(NamedTuple):
@@ -122,6 +122,15 @@ class ClientConnectionV3:
         request = new_request(pb.READ_LAC, txn_id)
         request.readLacRequest.ledgerId = ledger_id
         request.readLacRequest.reuse = pb.ReadLacRequest.FREE if free else pb.ReadLacRequest.CHECK
+        return txn_id, encode(request)
+
+    def contents(self, ledger_id: int, identity: bytes, *, evict: bool) -> tuple[int, bytes]:
+        """Report the Contents of a ledger. With `evict`, first delete another ledger that has its id."""
+        txn_id = self._expect(pb.READ_LAC, ledger_id, -1, _read_contents, "recover" if evict else "")
+        request = new_request(pb.READ_LAC, txn_id)
+        request.readLacRequest.ledgerId = ledger_id
+        request.readLacRequest.ledgerIdentity = identity
+        request.readLacRequest.evict = evict
         return txn_id, encode(request)
 
     def write_lac(self, ledger_id: int, lac: int, master_key: bytes, body: bytes) -> tuple[int, bytes]:
@@ -267,6 +276,11 @@ def _read_id_state(response: pb.Response) -> IdState:
     if not message.HasField("idState"):  # the bookie has returned its last entry or LAC instead
         return IdState.STORED
     return IdState(message.idState) if message.idState in list(IdState) else IdState.KEPT
+
+
+def _read_contents(response: pb.Response) -> Contents:
+    contents = response.readLacResponse.contents  # if it is absent, it reads as UNKNOWN
+    return Contents(contents) if contents in list(Contents) else Contents.OTHER
 
 
 def _read_availability(response: pb.Response) -> Availability:

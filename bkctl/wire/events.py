@@ -60,6 +60,18 @@ class IdState(enum.IntEnum):
     FENCED = 5  # the fence of the earlier ledger would stop the new writer too
 
 
+class Contents(enum.IntEnum):
+    """Whose entries a bookie stores under the id of a ledger that exists.
+
+    The request is a READ_LAC with the ledger's identity. Other bookies ignore that field.
+    """
+
+    UNKNOWN = 0  # the bookie does not compare identities, or they do not decide
+    OWN = 1  # it has no entries, or only those of this ledger
+    MIXED = 2  # each entry may belong to this ledger or to an earlier one
+    OTHER = 3  # it has another ledger, or retains entries that it must neither serve nor replace
+
+
 class LongPollResponse(NamedTuple):
     """The result of a long poll. Without an entry, `entry_id` is -1, but `max_lac` may have advanced."""
 

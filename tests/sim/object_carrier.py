@@ -19,7 +19,7 @@ from bkctl.formats.entry_batch import CONSECUTIVE, EntryBatch
 from bkctl.formats.request_v2 import pack_records
 from bkctl.server.requests.reads import LAST_ENTRY
 from bkctl.types import BookieId
-from bkctl.wire.events import LongPollResponse
+from bkctl.wire.events import Contents, LongPollResponse
 from tests.sim.bookie_node import BookieNode
 from tests.sim.world import MS
 
@@ -203,6 +203,10 @@ class ObjectChannel:
             lambda node, reply: reply(node.read_lac(ledger_id))
         )
         return response
+
+    async def contents(self, ledger_id: int, identity: bytes, *, evict: bool) -> Contents:
+        result: Contents = await self._call(lambda _node, reply: reply(Contents.UNKNOWN))
+        return result
 
     async def write_lac(self, ledger_id: int, lac: int, master_key: bytes, body: bytes) -> None:
         self._carrier.cluster.oracle.lac_sent(lac)

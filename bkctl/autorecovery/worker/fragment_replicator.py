@@ -13,7 +13,7 @@ Invariants:
    that only the ranges with such entries keep the old bookie.
 5. A reserved bookie does not join an ensemble, because it may stop at any time.
 6. A bookie that keeps rejecting its missing entries, or lacks the space for them, is replaced.
-7. A bookie does not join an ensemble if it has given-up entries that are not provably this ledger's.
+7. A bookie joins an ensemble only if readers cannot get another ledger's entries from it (`membership`).
 
 Source: upstream LedgerFragmentReplicator.
 """
@@ -54,7 +54,7 @@ from bkctl.replicas.fragments import (
     with_replacement,
     with_replacement_in,
 )
-from bkctl.replicas.parts import has_unproven
+from bkctl.replicas.membership import MembershipCheck, OtherLedgerError
 from bkctl.replicas.sources import SegmentReader
 from bkctl.replicas.space import copy_bytes
 from bkctl.runtime.tasks import together
@@ -358,26 +358,10 @@ class FragmentReplicator:
                 sources, target, self._copier, self._throttle, self.statistics, guard, require_ledger
             )
             unreadable = await copy.run(fragment, excused)
-        if excused and (given_up := unreadable & excused):
-            await self._reject_unproven(ledger_id, metadata, fragment, target, given_up)
+        if excused and (joined := with_replacement(metadata, fragment, target)):
+            try:
+                check = MembershipCheck(self._client, ledger_id, metadata, target)
+                await check.after_copy(joined, unreadable & excused)
+            except OtherLedgerError as error:
+                raise TargetRejectedError(error) from error
         return unreadable
-
-    async def _reject_unproven(
-        self,
-        ledger_id: LedgerId,
-        metadata: LedgerMetadata,
-        fragment: LedgerFragment,
-        target: BookieId,
-        given_up: EntrySet,
-    ) -> None:
-        """Raise TargetRejectedError if the target would serve given-up entries of unknown origin."""
-        checker, stripe = self._bookie_check.checker, fragment.stripe
-        listed = given_up - stripe.entries(
-            await checker.find_missing_entries(ledger_id, metadata, stripe, target)
-        )
-        if listed and await has_unproven(self._client, ledger_id, metadata, fragment, target, listed):
-            problem = (
-                f"{target} cannot replace {fragment.bookie_id}, because it would serve given-up entries that"
-                f" may belong to an earlier ledger with the id {ledger_id}; add a writable bookie"
-            )
-            raise TargetRejectedError(WriteError(problem))

@@ -176,10 +176,9 @@ class LedgerReplicator:
                 except OpenFragmentRejectedError:
                     rejecting.add(fragment.bookie_id)
                 except BkctlError as error:
-                    store, no_source = self._client.metadata, isinstance(error, ReadError)
                     if not (
-                        no_source
-                        and await adopt_stray_replica(store, self._bookie_check, ledger_id, fragment)
+                        isinstance(error, ReadError)
+                        and await adopt_stray_replica(self._client, self._bookie_check, ledger_id, fragment)
                     ):
                         failed.setdefault((lacks_replacement(error), fragment.segment.first_entry_id), error)
 

@@ -9,19 +9,21 @@ import logging
 from dataclasses import replace
 
 from bkctl.autorecovery.auditor.bookie_check import BookieCheck
+from bkctl.client.bookkeeper import BookKeeper
 from bkctl.errors import BookKeeperError, MetadataStoreError, MetadataVersionError
 from bkctl.metadata.generations import Generations
-from bkctl.metadata.store import MetadataStore
 from bkctl.replicas.fragments import LedgerFragment, current_fragment, with_replacement
+from bkctl.replicas.membership import MembershipCheck
 from bkctl.types import BookieId, LedgerId, LedgerMetadata
 
 log = logging.getLogger(__name__)
 
 
 async def adopt_stray_replica(
-    store: MetadataStore, bookie_check: BookieCheck, ledger_id: LedgerId, fragment: LedgerFragment
+    client: BookKeeper, bookie_check: BookieCheck, ledger_id: LedgerId, fragment: LedgerFragment
 ) -> bool:
     """Replace the fragment's bookie with one that has all its entries. Return whether there was one."""
+    store = client.metadata
     if await Generations(store.tree, store.root, store.layout.manager).restore_id() is None:
         return False
     current = await store.ledgers.read(ledger_id)
@@ -31,7 +33,7 @@ async def adopt_stray_replica(
     for bookie_id in sorted(await bookie_check.registered()):
         wanted = with_replacement(current.value, full_fragment, bookie_id)
         if wanted is None or not await _has_fragment(
-            bookie_check, ledger_id, current.value, full_fragment, bookie_id
+            client, bookie_check, ledger_id, wanted, full_fragment, bookie_id
         ):
             continue
         if not await store.underreplication.holds_lock(ledger_id):
@@ -48,6 +50,7 @@ async def adopt_stray_replica(
 
 
 async def _has_fragment(
+    client: BookKeeper,
     bookie_check: BookieCheck,
     ledger_id: LedgerId,
     metadata: LedgerMetadata,
@@ -60,9 +63,10 @@ async def _has_fragment(
         for stripe in (first, full_fragment.stripe):
             if await bookie_check.checker.find_missing_entries(ledger_id, metadata, stripe, bookie_id):
                 return False
+        await MembershipCheck(client, ledger_id, metadata, bookie_id).without_copy()
     except MetadataStoreError:
         raise
     except BookKeeperError as error:
-        log.info("ledger %d: cannot check %s for replicas: %s", ledger_id, bookie_id, error)
+        log.info("ledger %d: cannot use the replicas of %s: %s", ledger_id, bookie_id, error)
         return False
     return True

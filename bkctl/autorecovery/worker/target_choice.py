@@ -5,6 +5,7 @@ Invariants:
 1. A copy holds a claim of `space_budget`.
 2. Unless it is small, its target is recorded before the first entry is sent. The next attempt prefers that
    target, and claims only what it lacks.
+3. Before that, the target has deleted any other ledger that it knows under the id.
 """
 
 from collections.abc import Awaitable, Callable, Collection, Sequence
@@ -23,6 +24,7 @@ from bkctl.formats.ledger_identity import identity_of
 from bkctl.metadata.copies import CopyRecords, Position
 from bkctl.replicas.checker import LedgerChecker
 from bkctl.replicas.fragments import LedgerFragment
+from bkctl.replicas.membership import MembershipCheck, OtherLedgerError
 from bkctl.runtime import running_time
 from bkctl.runtime.tasks import together
 from bkctl.runtime.timestamps import now_ms
@@ -152,7 +154,8 @@ class TargetChoice:
                 return target, await self._claim_and_copy(copy, target, with_garbage=with_garbage)
             except TargetRejectedError as error:
                 refused[target] = error.reason
-                self._client.chooser.report_failure(target)  # so it is the last choice, for other ledgers too
+                if not isinstance(error.reason, OtherLedgerError):
+                    self._client.chooser.report_failure(target)  # so it is the last choice for all ledgers
             except NoSpaceError as error:
                 if error.is_contended and error.has_begun:
                     raise  # it may continue on that bookie
@@ -186,6 +189,10 @@ class TargetChoice:
 
     async def _claim_and_copy(self, copy: PlannedCopy, target: BookieId, *, with_garbage: bool) -> EntrySet:
         ledger_id, size_bytes = copy.ledger_id, copy.remainders.get(target, copy.size_bytes)
+        try:  # before the claim, because the deletion may provide the space
+            await MembershipCheck(self._client, ledger_id, copy.metadata, target).before_copy()
+        except BookKeeperError as error:
+            raise TargetRejectedError(error) from error
         async with self._budget.claim(
             ledger_id, target, size_bytes, with_garbage=with_garbage, continues=target in copy.remainders
         ) as guard:

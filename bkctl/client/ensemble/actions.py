@@ -59,7 +59,7 @@ class ActionRunner:
     `store_timeout_ms` limits how long a task waits for an unavailable metadata store. None waits
     indefinitely. `crashed` receives any unexpected error of a task or a timer, including a cancellation from
     outside, after which the state machine would wait forever. While `is_optional` returns True, a write that
-    the store rejects is repeated.
+    the store rejects is repeated. `prepare_join` runs for each replacement before the metadata names it.
     """
 
     def __init__(
@@ -73,6 +73,7 @@ class ActionRunner:
         store_timeout_ms: float | None = None,
         crashed: Callable[[BaseException], None] | None = None,
         is_optional: Callable[[], bool] = lambda: False,
+        prepare_join: Callable[[BookieId], Awaitable[None]] | None = None,
     ) -> None:
         self._machine = machine
         self._ledger_id = ledger_id
@@ -82,6 +83,7 @@ class ActionRunner:
         self._store_timeout_ms = store_timeout_ms
         self._crashed = crashed
         self._is_optional = is_optional
+        self._prepare_join = prepare_join
         self._tasks: set[asyncio.Future[None]] = set()
         self._stopped = False
         self._unanswered = 0  # consecutive writes without a response
@@ -147,6 +149,8 @@ class ActionRunner:
         The state machine's own writes may run concurrently, and treat this one as any other conflict. Raises
         BkctlError.
         """
+        if self._prepare_join is not None:
+            await self._prepare_join(spare)
         known, current = self._machine.metadata, await self._ledgers.read(self._ledger_id)
         is_open = current.value.state is MetadataState.OPEN and is_same_ledger(current.value, known)
         if not is_open or current.value.last_segment != known.last_segment:
@@ -177,6 +181,8 @@ class ActionRunner:
             else:
                 self._perform(machine.replacements_unknown, error)
         else:
+            if self._prepare_join is not None:
+                await asyncio.gather(*map(self._prepare_join, chosen.values()))
             self._perform(machine.replacements_chosen, chosen)
 
     async def _replacements(self, action: ChooseReplacements) -> dict[BookieIndex, BookieId]:

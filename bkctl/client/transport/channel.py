@@ -25,9 +25,11 @@ from bkctl.errors import (
     BookieHandleNotAvailableError,
     BookKeeperError,
     ClientClosedError,
+    DataUnknownError,
     IllegalOperationError,
     NoSuchEntryError,
     NoSuchLedgerError,
+    ReadError,
 )
 from bkctl.formats.bookie_identity import BookieTarget
 from bkctl.formats.entry_batch import CONSECUTIVE, IdPattern
@@ -35,7 +37,7 @@ from bkctl.quorum.fast_path import FastPath
 from bkctl.quorum.responses import note_stored
 from bkctl.types import INVALID_ENTRY_ID, BookieId
 from bkctl.wire.client_connection import ClientConnectionV2
-from bkctl.wire.events import AddRejected, AddRunsStored, AddsStored, IdState, LongPollResponse
+from bkctl.wire.events import AddRejected, AddRunsStored, AddsStored, Contents, IdState, LongPollResponse
 
 if TYPE_CHECKING:
     from bkctl.formats.availability import Availability
@@ -377,6 +379,22 @@ class BookieChannel:
         except (NoSuchEntryError, NoSuchLedgerError):
             return IdState.UNUSED
         return cast(IdState, response)
+
+    async def contents(self, ledger_id: int, identity: bytes, *, evict: bool) -> Contents:
+        """Return whose entries the bookie has. With `evict`, it first removes another ledger with this id."""
+        try:
+            response = await self._read(
+                self._request,
+                Release.LACS,
+                lambda machine: machine.contents(ledger_id, identity, evict=evict),
+            )
+        except (NoSuchEntryError, NoSuchLedgerError, DataUnknownError, ReadError):
+            return Contents.UNKNOWN  # the bookie has tried to read its last entry instead
+        except BookieHandleNotAvailableError:
+            if not self._capabilities.too_old_for(Release.LACS):
+                raise
+            return Contents.UNKNOWN
+        return cast(Contents, response)
 
     def write_lac(self, ledger_id: int, lac: int, master_key: bytes, body: bytes) -> Awaitable[None]:
         """Store an explicit LAC, whose packet is `body`."""

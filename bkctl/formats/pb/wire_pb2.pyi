@@ -169,7 +169,7 @@ class WriteLacRequest(_message.Message):
     def __init__(self, ledgerId: _Optional[int] = ..., lac: _Optional[int] = ..., masterKey: _Optional[bytes] = ..., body: _Optional[bytes] = ...) -> None: ...
 
 class ReadLacRequest(_message.Message):
-    __slots__ = ("ledgerId", "reuse")
+    __slots__ = ("ledgerId", "reuse", "ledgerIdentity", "evict")
     class Reuse(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
         __slots__ = ()
         CHECK: _ClassVar[ReadLacRequest.Reuse]
@@ -178,9 +178,13 @@ class ReadLacRequest(_message.Message):
     FREE: ReadLacRequest.Reuse
     LEDGERID_FIELD_NUMBER: _ClassVar[int]
     REUSE_FIELD_NUMBER: _ClassVar[int]
+    LEDGERIDENTITY_FIELD_NUMBER: _ClassVar[int]
+    EVICT_FIELD_NUMBER: _ClassVar[int]
     ledgerId: int
     reuse: ReadLacRequest.Reuse
-    def __init__(self, ledgerId: _Optional[int] = ..., reuse: _Optional[_Union[ReadLacRequest.Reuse, str]] = ...) -> None: ...
+    ledgerIdentity: bytes
+    evict: bool
+    def __init__(self, ledgerId: _Optional[int] = ..., reuse: _Optional[_Union[ReadLacRequest.Reuse, str]] = ..., ledgerIdentity: _Optional[bytes] = ..., evict: _Optional[bool] = ...) -> None: ...
 
 class GetBookieInfoRequest(_message.Message):
     __slots__ = ("requested", "identity", "capacity")
@@ -279,18 +283,20 @@ class WriteLacResponse(_message.Message):
     def __init__(self, status: _Optional[_Union[StatusCode, str]] = ..., ledgerId: _Optional[int] = ...) -> None: ...
 
 class ReadLacResponse(_message.Message):
-    __slots__ = ("status", "ledgerId", "lacBody", "lastEntryBody", "idState")
+    __slots__ = ("status", "ledgerId", "lacBody", "lastEntryBody", "idState", "contents")
     STATUS_FIELD_NUMBER: _ClassVar[int]
     LEDGERID_FIELD_NUMBER: _ClassVar[int]
     LACBODY_FIELD_NUMBER: _ClassVar[int]
     LASTENTRYBODY_FIELD_NUMBER: _ClassVar[int]
     IDSTATE_FIELD_NUMBER: _ClassVar[int]
+    CONTENTS_FIELD_NUMBER: _ClassVar[int]
     status: StatusCode
     ledgerId: int
     lacBody: bytes
     lastEntryBody: bytes
     idState: int
-    def __init__(self, status: _Optional[_Union[StatusCode, str]] = ..., ledgerId: _Optional[int] = ..., lacBody: _Optional[bytes] = ..., lastEntryBody: _Optional[bytes] = ..., idState: _Optional[int] = ...) -> None: ...
+    contents: int
+    def __init__(self, status: _Optional[_Union[StatusCode, str]] = ..., ledgerId: _Optional[int] = ..., lacBody: _Optional[bytes] = ..., lastEntryBody: _Optional[bytes] = ..., idState: _Optional[int] = ..., contents: _Optional[int] = ...) -> None: ...
 
 class GetBookieInfoResponse(_message.Message):
     __slots__ = ("status", "totalDiskCapacity", "freeDiskSpace", "identity", "capacity")

@@ -180,7 +180,7 @@ class LossAcceptance:
             loss.metadata, frozenset(bookies_holding(loss.metadata, loss.entries))
         ):
             if fragment.entries & loss.entries and await adopt_stray_replica(
-                self._store, self._bookie_check, self._ledger_id, fragment
+                self._client, self._bookie_check, self._ledger_id, fragment
             ):
                 raise ConflictError(
                     f"nothing was given up: another bookie had the replicas that {fragment.bookie_id} lacks,"

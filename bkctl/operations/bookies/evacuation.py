@@ -295,7 +295,7 @@ class Evacuation:
             return  # the next round has the new segments
         unreadable = []
         for fragment in fragments:
-            adopt = partial(adopt_stray_replica, self._store, self._bookie_check, ledger_id, fragment)
+            adopt = partial(adopt_stray_replica, self._client, self._bookie_check, ledger_id, fragment)
             if given_up & fragment.entries and await adopt():
                 continue
             try:

@@ -193,6 +193,7 @@ def attach_writer(
         rounds=client.rounds,
         counters=client.counters,
         settings=client.settings,
+        may_reuse_id=True,
     )
     return client._adopt(writer)
 

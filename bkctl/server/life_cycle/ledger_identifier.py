@@ -18,11 +18,12 @@ from collections.abc import Sequence
 from bkctl.errors import BkctlError
 from bkctl.formats.ledger_identity import identity_of, is_from_metadata, is_same, updated_identity
 from bkctl.runtime.rate_limiter import RateLimiter
+from bkctl.server.life_cycle.ownership import may_depend_on
 from bkctl.server.store_guard import StoreGuard
 from bkctl.storage.directory_storage import LedgerDescriptor
 from bkctl.storage.ledger_storage import LedgerStorage
 from bkctl.storage.pools import Cancel, run_in
-from bkctl.types import LedgerId, LedgerMetadata
+from bkctl.types import BookieId, LedgerId, LedgerMetadata
 
 log = logging.getLogger(__name__)
 
@@ -34,7 +35,10 @@ _RETRY_S = 5.0
 class LedgerIdentifier:
     """Reads the metadata of unidentified ledgers, on the event loop. `run` is its background task."""
 
-    def __init__(self, storage: LedgerStorage, guard: StoreGuard, reads_per_s: float) -> None:
+    def __init__(
+        self, bookie_id: BookieId, storage: LedgerStorage, guard: StoreGuard, reads_per_s: float
+    ) -> None:
+        self._bookie_id = bookie_id
         self._storage = storage
         self._guard = guard
         self.limiter = RateLimiter(reads_per_s)
@@ -91,10 +95,10 @@ class LedgerIdentifier:
         same = is_same(ledger.identity, identity_of(metadata))
         if same is not False:
             return bool(same)  # if it is undecided, a conflicting add needs the earlier identity
-        # Unless the new ledger has entries here, its first add or fence deletes the earlier one.
-        return not ledger.added_ns or self._guard.store_time_max_ms(ledger.added_ns) >= (
-            metadata.created_ms or 0
-        )
+        # Unless the new ledger has entries here, `succession` needs the earlier identity for a deletion.
+        if not ledger.added_ns:
+            return may_depend_on(metadata, self._bookie_id)
+        return self._guard.store_time_max_ms(ledger.added_ns) >= (metadata.created_ms or 0)
 
     async def _identify(self, ledger_ids: Sequence[int]) -> bool:
         """Record the identities of those ledgers that have metadata. Return False if the store has failed."""

@@ -7,8 +7,10 @@ Both times are on the metadata store's clock.
 
 import enum
 
-from bkctl.formats.ledger_identity import identity_of, is_reuse, node_time_ms
-from bkctl.types import LedgerMetadata
+from bkctl.formats.announced_spare import is_announced
+from bkctl.formats.ledger_identity import MIXED, identity_of, is_reuse, is_same, node_time_ms
+from bkctl.types import BookieId, LedgerMetadata, MetadataState
+from bkctl.wire.events import Contents
 
 
 class Owner(enum.Enum):
@@ -36,6 +38,33 @@ def find_owner(
     node_ms = metadata.created_ms or 0
     created_ms = min(node_ms, metadata.ctime_ms or node_ms)
     return Owner.EARLIER if stored_ms < created_ms and not metadata.closed else Owner.EITHER
+
+
+def find_contents(
+    expected: bytes, recorded: bytes | None, added_ms: int | None, *, has_leftovers: bool
+) -> Contents:
+    """Return whose entries are stored, for the ledger with the `expected` identity.
+
+    `added_ms` is the time of the last add since the start, if there was one.
+    """
+    if recorded != MIXED and is_reuse(recorded, expected):
+        return Contents.OTHER if added_ms is None or added_ms < node_time_ms(expected) else Contents.MIXED
+    if has_leftovers or recorded == MIXED:
+        return Contents.MIXED
+    return Contents.OWN if is_same(recorded, expected) else Contents.UNKNOWN
+
+
+def may_depend_on(metadata: LedgerMetadata, bookie_id: BookieId) -> bool:
+    """Return whether the ledger may count on entries that the bookie has stored before its last start.
+
+    A recovery stores entries on a replacement before the metadata names it.
+    """
+    return is_named(metadata, bookie_id) or metadata.state is MetadataState.IN_RECOVERY
+
+
+def is_named(metadata: LedgerMetadata, bookie_id: BookieId) -> bool:
+    """Return whether the bookie is in an ensemble of the ledger, or is its writer's spare."""
+    return is_announced(metadata, bookie_id) or any(bookie_id in each.ensemble for each in metadata.segments)
 
 
 def may_have_entries_of(expected: bytes, recorded: bytes | None, added_ms: int | None) -> bool:

@@ -1,9 +1,10 @@
 """Passes a ledger id from a deleted ledger to its successor, so that their entries are never mixed.
 
 bkctl's client announces the reuse of an id before it creates the metadata. With other clients, the
-bookie learns of it from the metadata that it reads for a first add or a fence. Either way, it
-deletes the earlier ledger with the precautions of a garbage collection. It then takes a checkpoint, because a
-replay of the journal would otherwise bring the old entries back.
+bookie learns of it from the metadata that it reads for a first add or a fence. A bookie that has missed
+both learns of it before it joins an ensemble. In each case, it deletes the earlier ledger with the
+precautions of a garbage collection. It then takes a checkpoint, because a replay of the journal would
+otherwise bring the old entries back.
 
 Source: none. Upstream stores the entries of both ledgers together.
 """
@@ -32,15 +33,22 @@ from bkctl.metadata.deletion_pause import are_deletions_paused
 from bkctl.server.admission.metadata_lookup import Found
 from bkctl.server.bookie import Bookie
 from bkctl.server.gc.removals import Removal
-from bkctl.server.life_cycle.ownership import Owner, find_owner, may_have_entries_of
+from bkctl.server.life_cycle.ownership import (
+    Owner,
+    find_contents,
+    find_owner,
+    is_named,
+    may_depend_on,
+    may_have_entries_of,
+)
 from bkctl.server.life_cycle.table import Outcome, Request, Stage, decide
 from bkctl.server.rollback.deletions import Deletions
 from bkctl.server.rollback.store_check import OlderStoreError
 from bkctl.server.tasks import BatchQueue, Spawn
 from bkctl.storage.directory_storage import LedgerDescriptor
 from bkctl.storage.pools import Cancel, run_in
-from bkctl.types import LedgerId, LedgerMetadata
-from bkctl.wire.events import IdState
+from bkctl.types import BookieId, LedgerId, LedgerMetadata
+from bkctl.wire.events import Contents, IdState
 
 log = logging.getLogger(__name__)
 
@@ -68,8 +76,14 @@ class Successions:
     """Removes the ledgers whose ids are reused, on the event loop. `flush` takes a checkpoint."""
 
     def __init__(
-        self, bookie: Bookie, deletions: Deletions, flush: Callable[[], Awaitable[None]], spawn: Spawn
+        self,
+        bookie_id: BookieId,
+        bookie: Bookie,
+        deletions: Deletions,
+        flush: Callable[[], Awaitable[None]],
+        spawn: Spawn,
     ) -> None:
+        self._bookie_id = bookie_id
         self._bookie = bookie
         self._deletions = deletions
         self._guard = deletions.guard
@@ -93,9 +107,41 @@ class Successions:
 
         No other list gets that error, so the client can distinguish it from an unknown id.
         """
-        added_ms = self._guard.store_time_max_ms(stored.added_ns) if stored.added_ns else None
-        if not may_have_entries_of(identity, stored.identity, added_ms):
+        if not may_have_entries_of(identity, stored.identity, self._added_ms(stored)):
             raise NoSuchEntryError(f"this bookie has another ledger with the id {stored.ledger_id}")
+
+    def _added_ms(self, stored: LedgerDescriptor) -> int | None:
+        return self._guard.store_time_max_ms(stored.added_ns) if stored.added_ns else None
+
+    def contents(self, ledger_id: LedgerId, identity: bytes) -> Contents:
+        """Return whose entries the bookie has under the id of the ledger with this identity."""
+        outcome = self._bookie.life_cycles.outcome(Request.JOIN, ledger_id)
+        if outcome in (Outcome.UNKNOWN, Outcome.REJECT):
+            return Contents.UNKNOWN if outcome is Outcome.UNKNOWN else Contents.OTHER
+        if (stored := self._bookie.storage.ledger(ledger_id)) is None:
+            return Contents.OWN
+        added_ms, has_leftovers = self._added_ms(stored), bool(stored.leftovers)
+        return find_contents(identity, stored.identity, added_ms, has_leftovers=has_leftovers)
+
+    async def prepare_join(self, ledger_id: LedgerId, identity: bytes) -> None:
+        """Delete another ledger that has the id of the one with this identity, if that is safe.
+
+        The client's identity only starts the check, and the metadata store decides it. Raises WriteError if
+        the result is not durable.
+        """
+        life_cycles = self._bookie.life_cycles
+        outcome = life_cycles.outcome(Request.JOIN, ledger_id)
+        has_other = outcome is Outcome.ALLOW and self.contents(ledger_id, identity) is Contents.OTHER
+        may_return = outcome is Outcome.PURGE and life_cycles.may_replay_another(ledger_id, identity)
+        if may_return or (has_other and self._deletions.may_delete):
+            error = await self._serve(ledger_id, Request.JOIN)
+            if error and self.contents(ledger_id, identity) is not Contents.OTHER:
+                raise WriteError(str(error))
+
+    async def _serve(self, ledger_id: LedgerId, request: Request) -> BookKeeperError | None:
+        result: asyncio.Queue[BookKeeperError | None] = asyncio.Queue()
+        self._queue.put(_Waiting(ledger_id, request, result.put_nowait))
+        return await result.get()
 
     def needs_metadata(self, ledger_id: LedgerId) -> bool:
         """Return whether a first add must wait for the store, because a deleted ledger had its id."""
@@ -120,9 +166,7 @@ class Successions:
             return IdState.STORED
         if not free:
             return state
-        result: asyncio.Queue[BookKeeperError | None] = asyncio.Queue()
-        self._queue.put(_Waiting(ledger_id, Request.REUSE, result.put_nowait))
-        if error := await result.get():
+        if error := await self._serve(ledger_id, Request.REUSE):
             raise WriteError(str(error))
         state = self._state_of(ledger_id)
         return IdState.KEPT if state is IdState.REMOVABLE else state
@@ -188,8 +232,12 @@ class Successions:
                 self._delete(ledger_id)
         finally:
             bookie.removals.set_pending(Removal.REUSE_PENDING, ())
+        served = {ledger_id for ledger_id, request in causes if request is not Request.JOIN}
         for ledger_id, metadata in found.items():
-            if (ledger := storage.ledger(ledger_id)) is not None and isinstance(metadata, LedgerMetadata):
+            if (ledger := storage.ledger(ledger_id)) is None or not isinstance(metadata, LedgerMetadata):
+                continue
+            # A bookie that cannot join yet keeps the earlier identity, which justifies a later deletion.
+            if ledger_id in served or is_named(metadata, self._bookie_id):
                 self._keep_as_leftovers(ledger, metadata)
         await self._deletions.forget_handed_off(np.array(obsolete, np.int64))
 
@@ -217,8 +265,11 @@ class Successions:
         ledger = self._bookie.storage.ledger(ledger_id)
         if ledger is None or not isinstance(found, LedgerMetadata):
             return False
-        owner = self._owner(ledger, found, is_add=(ledger_id, Request.ADD) in causes)
-        return owner is Owner.EARLIER and not self._guard.provably_predates_a_restore(found)
+        if self._guard.provably_predates_a_restore(found):
+            return False
+        if (ledger_id, Request.JOIN) in causes and not may_depend_on(found, self._bookie_id):
+            return self.contents(ledger_id, identity_of(found)) is Contents.OTHER
+        return self._owner(ledger, found, is_add=(ledger_id, Request.ADD) in causes) is Owner.EARLIER
 
     def _delete(self, ledger_id: LedgerId) -> None:
         bookie = self._bookie
@@ -241,9 +292,12 @@ class Successions:
 
     async def _checkpoint(self, ledger_ids: list[LedgerId]) -> None:
         """Move the log marks past all records of these ledgers, including those that are not synced yet."""
+        began_ns = time.monotonic_ns()
         synced = [asyncio.Event() for _ in ledger_ids]
         for ledger_id, event in zip(ledger_ids, synced, strict=True):
             self._bookie.sync_journal(ledger_id, event.set)
         for event in synced:
             await event.wait()
         await self._flush()
+        for ledger_id in ledger_ids:
+            self._bookie.life_cycles.note_checkpoint(ledger_id, began_ns)

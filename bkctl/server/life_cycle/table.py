@@ -40,6 +40,7 @@ class Request(enum.Enum):
     RECOVER = enum.auto()  # the read of one entry after a fence
     COLLECT = enum.auto()  # the deletion of the ledger after its final check
     REUSE = enum.auto()  # the creation of another ledger with this id
+    JOIN = enum.auto()  # the check before the bookie joins an ensemble of the ledger
 
 
 class Outcome(enum.Enum):
@@ -54,18 +55,18 @@ class Outcome(enum.Enum):
 
 
 _TABLE = """
-              ADD      REPAIR   CONFIRM   READ      FENCE     RECOVER   COLLECT   REUSE
-OFFLINE       reject   reject   reject    unknown   unknown   unknown   reject    unknown
-RETAINED      reject   reject   reject    unknown   unknown   unknown   reject    reject
-TOMBSTONE     fenced   -        -         -         -         -         -         fenced
-FENCED        -        -        -         -         -         -         -         fenced
-HANDED_OFF    -        -        -         -         unknown   -         -         purge
-TOMBSTONE     -        -        -         -         deny      -         -         -
-LEFTOVER      -        -        reject    -         -         unknown   -         -
-LEAVING       -        -        reject    -         -         -         allow     -
-STORED        allow    allow    allow     allow     allow     allow     reject    purge
-REMOVED       purge    allow    reject    deny      allow     deny      reject    allow
-UNUSED        allow    allow    reject    deny      allow     deny      reject    allow
+              ADD      REPAIR   CONFIRM   READ      FENCE     RECOVER   COLLECT   REUSE     JOIN
+OFFLINE       reject   reject   reject    unknown   unknown   unknown   reject    unknown   unknown
+RETAINED      reject   reject   reject    unknown   unknown   unknown   reject    reject    reject
+TOMBSTONE     fenced   -        -         -         -         -         -         fenced    -
+FENCED        -        -        -         -         -         -         -         fenced    -
+HANDED_OFF    -        -        -         -         unknown   -         -         purge     -
+TOMBSTONE     -        -        -         -         deny      -         -         -         -
+LEFTOVER      -        -        reject    -         -         unknown   -         -         -
+LEAVING       -        -        reject    -         -         -         allow     -         -
+STORED        allow    allow    allow     allow     allow     allow     reject    purge     allow
+REMOVED       purge    allow    reject    deny      allow     deny      reject    allow     purge
+UNUSED        allow    allow    reject    deny      allow     deny      reject    allow     allow
 """
 
 

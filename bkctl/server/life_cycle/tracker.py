@@ -40,6 +40,7 @@ class _RemovedLedger(NamedTuple):
     was_fenced: bool
     identity: bytes | None
     writer: ref[Any] | None
+    is_checkpointed: bool = False
 
 
 class LifeCycles:
@@ -109,6 +110,16 @@ class LifeCycles:
         )
         if len(self._removed) > REMOVALS_KEPT_MAX:
             self._removed.popitem(last=False)
+
+    def note_checkpoint(self, ledger_id: int, began_ns: int) -> None:
+        """Note that no replay can restore the ledger, if it was removed before the checkpoint began."""
+        if (removal := self._removed.get(ledger_id)) is not None and removal.time_ns <= began_ns:
+            self._removed[ledger_id] = removal._replace(is_checkpointed=True)
+
+    def may_replay_another(self, ledger_id: int, identity: bytes) -> bool:
+        """Return whether a crash could restore a removed ledger that does not have this identity."""
+        removal = self._removed.get(ledger_id)
+        return not (removal is None or removal.is_checkpointed or is_same(removal.identity, identity))
 
     def was_just_removed(self, ledger_id: int, master_key: bytes) -> bool:
         """Return whether a fenced ledger with this key was deleted in the last minute.

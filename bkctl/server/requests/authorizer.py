@@ -59,6 +59,8 @@ def required_permission_v3(request: pb.Request) -> Permission | None:
         return Permission.RECOVER if fences else Permission.READ
     if operation == pb.READ_LAC and request.readLacRequest.HasField("reuse"):
         return Permission.WRITE
+    if operation == pb.READ_LAC and request.readLacRequest.evict:
+        return Permission.WRITE | Permission.RECOVER  # either one also allows the adds that follow
     if v3.is_identity_request(request):
         return None
     return _V3.get(operation, Permission.ADMINISTER)  # no other operation exists yet

@@ -280,6 +280,10 @@ class RequestProcessorV3:
         if read.HasField("reuse") and self._successions is not None:
             free = read.reuse == pb.ReadLacRequest.FREE
             return {"idState": await self._successions.prepare_reuse(LedgerId(read.ledgerId), free=free)}
+        if is_well_formed(read.ledgerIdentity) and self._successions is not None:
+            if read.evict:
+                await self._successions.prepare_join(LedgerId(read.ledgerId), read.ledgerIdentity)
+            return {"contents": self._successions.contents(LedgerId(read.ledgerId), read.ledgerIdentity)}
         try:
             descriptor = self._bookie.ledger(read.ledgerId)
         except NoSuchLedgerError as error:

@@ -57,12 +57,12 @@ async def test_a_stray_replica_is_adopted_only_if_nothing_is_in_doubt(fault, mon
             type(store.underreplication), "holds_lock", AsyncMock(return_value=fault != "lock_lost")
         )
         if fault == "moved":
-            assert await adopt_stray_replica(store, check, ledger_id, fragment)
+            assert await adopt_stray_replica(client, check, ledger_id, fragment)
         if fault == "store_outage":
             with pytest.raises(MetadataStoreError):
-                await adopt_stray_replica(store, check, ledger_id, fragment)
+                await adopt_stray_replica(client, check, ledger_id, fragment)
         else:
-            assert await adopt_stray_replica(store, check, ledger_id, fragment) == (fault is None)
+            assert await adopt_stray_replica(client, check, ledger_id, fragment) == (fault is None)
         after = (await store.ledgers.read(ledger_id)).value.last_segment.ensemble
         assert after == (wanted if fault in (None, "moved") else segment.ensemble)
 

@@ -28,7 +28,7 @@ from bkctl.metadata.store import MetadataStore
 from bkctl.quorum.pending import entries_in
 from bkctl.replicas.space import stored_bytes
 from bkctl.types import BookieId, EntryId, LedgerId
-from bkctl.wire.events import IdState, LongPollResponse
+from bkctl.wire.events import Contents, IdState, LongPollResponse
 
 
 class FakeBookie:
@@ -45,6 +45,7 @@ class FakeBookie:
         self.before_4_17 = False
         self.supports_patterns = True
         self.lists = True  # else it leaves such requests unanswered, as Java's DbLedgerStorage does
+        self.contents = Contents.UNKNOWN  # as from a bookie that does not compare identities
         self.down = False
         self.refuse: BookKeeperError | None = None
         self.copy_limit_bytes: int | None = 1 << 40  # for all that it stores; None: it reports no space
@@ -244,6 +245,10 @@ class FakeChannel:
         if isinstance(answer, BookKeeperError):
             raise answer
         return answer
+
+    async def contents(self, ledger_id: int, identity: bytes, *, evict: bool) -> Contents:
+        await self._reached()
+        return self._bookie.contents
 
     async def id_state(self, ledger_id: int, *, free: bool) -> IdState:
         await self._reached()

@@ -75,6 +75,11 @@ OPERATIONS = (
         lambda n: add(n, 1, flags=v2.RECOVERY_ADD),
         lambda n: _add_v3(n, flag=pb.AddRequest.RECOVERY_ADD),
     ),
+    Operation(
+        "delete an earlier ledger before joining an ensemble",
+        None,
+        lambda n: (pb.READ_LAC, {"ledgerId": n, "evict": True}),
+    ),
     Operation("get bookie info", None, lambda n: (pb.GET_BOOKIE_INFO, {"requested": 3})),
 )
 

@@ -5,7 +5,7 @@ from collections import Counter
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Any
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, patch
 
 import pytest
 
@@ -23,6 +23,7 @@ from bkctl.errors import (
 from bkctl.metadata.api import SessionState
 from bkctl.metadata.drivers.memory import MemoryTree
 from bkctl.replicas.checker import LedgerChecker
+from bkctl.replicas.membership import MembershipCheck
 from bkctl.runtime.tasks import cancel
 from bkctl.types import BookieId, LedgerId
 from tests.support.polling import eventually_async
@@ -70,9 +71,14 @@ async def test_no_replica_leaves_the_metadata_before_its_successor_is_stored() -
         (spare,) = {B1, B2, B3, B4}.difference(before.last_segment.ensemble)
         await lose_bookie(cluster, client, lost)
         target = cluster.bookies[spare]
-        target.silent = True
+        target.silent, target.timeout_s = True, 1
         hole = await _fragment(cluster, client, ledger_id)
-        with pytest.raises(Exception, match="timed out while storing replicas"):
+        with pytest.raises(Exception, match="does not respond"):
+            await new_fragment_replicator(cluster, client).fill(ledger_id, before, hole)
+        with (
+            patch.object(MembershipCheck, "before_copy"),  # the target stops responding after that
+            pytest.raises(Exception, match="timed out while storing replicas"),
+        ):
             await new_fragment_replicator(cluster, client).fill(ledger_id, before, hole)
         target.silent, target.refuse = False, WriteError("disk full")
         with pytest.raises(WriteError, match="disk full"):

@@ -16,7 +16,7 @@ from bkctl.metadata.deletion_pause import set_deletions_paused
 from bkctl.runtime.timestamps import now_ms
 from bkctl.server.admission.denial_check import ABANDONED_S
 from bkctl.types import MetadataState
-from bkctl.wire.events import IdState
+from bkctl.wire.events import Contents, IdState
 from tests.support.embedded_bookie import KEY, Wire, fence, read
 from tests.support.sweeps import sweep
 from tests.unit.server.gc_world import ME, described, world
@@ -252,3 +252,78 @@ async def test_no_retained_ledger_is_released_while_deletions_are_paused(tmp_pat
         with pytest.raises(RefusedError, match="paused"):
             await w.server.deletions.release(1)
         assert (w.retained(), await id_state(w)) == ({7}, IdState.KEPT)
+
+
+async def reuse_elsewhere(w, metadata=None):
+    """Give the id to a ledger that another bookie stores, and return its identity."""
+    await asyncio.sleep(1)
+    await w.store.ledgers.delete(7)
+    metadata = replace(metadata or described(["other:1"], last=4), custom_metadata={"owner": b"new"})
+    await w.store.ledgers.create(metadata, 7, creator_token=2)
+    return identity_of((await w.store.ledgers.read(7)).value)
+
+
+async def contents(w, identity, *, evict=True):
+    wire = await Wire.to(w.server)
+    response = await wire.ask_v3(pb.READ_LAC, ledgerId=7, ledgerIdentity=identity, evict=evict)
+    assert response.status == pb.EOK
+    return Contents(response.readLacResponse.contents)
+
+
+@sweep(("place", "is_fenced"), product(PLACES, (False, True)), every=3)
+async def test_a_bookie_deletes_the_earlier_ledger_before_it_joins(tmp_path, place, is_fenced):
+    async with world(tmp_path, **CHECKED) as w:
+        await write_old(w)
+        if is_fenced:
+            await w.wire.ask(fence(7))
+        identity = await reuse_elsewhere(w)
+        await move_entries(w, place)
+        assert (await contents(w, identity, evict=False), await content(w)) == (Contents.OTHER, STORED)
+        assert await contents(w, identity) is Contents.OWN
+        await move_entries(w, "replay")
+        assert await content(w) == ""
+        assert await add_all(w.wire, entries("new1"), flags=v2.RECOVERY_ADD) == [OK]
+        assert await content(w) == "new1"
+
+
+async def test_a_collected_ledger_cannot_return_after_the_bookie_has_joined(tmp_path):
+    async with world(tmp_path, **CHECKED) as w:
+        await write_old(w)
+        w.server.bookie.delete_ledger(7)
+        identity = await reuse_elsewhere(w)
+        assert await contents(w, identity) is Contents.OWN
+        assert not w.server.bookie.life_cycles.may_replay_another(7, identity)
+        await move_entries(w, "replay")
+        assert await content(w) == ""
+
+
+@pytest.mark.parametrize(
+    ("doubt", "expected"),
+    [
+        ("the store has the stored ledger", Contents.OTHER),
+        ("the store has no ledger", Contents.OTHER),
+        ("deletions are paused", Contents.OTHER),
+        ("a recovery is running", Contents.OTHER),
+        ("the bookie is a member", Contents.MIXED),
+        ("a copy has begun", Contents.MIXED),
+    ],
+)
+async def test_a_bookie_deletes_nothing_that_may_be_needed_before_it_joins(tmp_path, doubt, expected):
+    async with world(tmp_path, **CHECKED) as w:
+        await write_old(w)
+        if doubt == "the store has the stored ledger":
+            await asyncio.sleep(1)
+            identity = identity_of(replace(described([ME]), password=b"x", created_ms=now_ms()))
+        else:
+            current = {
+                "a recovery is running": described(["other:1"]).with_state(MetadataState.IN_RECOVERY),
+                "the bookie is a member": described([ME], last=4),
+            }
+            identity = await reuse_elsewhere(w, current.get(doubt))
+        await move_entries(w, "restart")
+        if doubt == "the store has no ledger":
+            await w.store.ledgers.delete(7)
+        await set_deletions_paused(w.store.tree, w.store.root, doubt == "deletions are paused")
+        if doubt == "a copy has begun":
+            await add_all(w.wire, entries("old1"), flags=v2.RECOVERY_ADD)
+        assert (await contents(w, identity), await content(w)) == (expected, STORED)

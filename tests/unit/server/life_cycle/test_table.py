@@ -40,6 +40,7 @@ def test_no_request_loses_mixes_or_unfences(stages):
         assert outcomes[Request.REUSE] is not Outcome.ALLOW, "I2"
     if Stage.REMOVED in stages:
         assert outcomes[Request.ADD] is not Outcome.ALLOW, "a replay could mix the two ledgers"
+        assert outcomes[Request.JOIN] is not Outcome.ALLOW
     is_own_entry = Stage.STORED in stages and Stage.LEFTOVER not in stages
     assert (Request.READ in allowed) == (Stage.STORED in stages)
     assert (Request.RECOVER in allowed) == is_own_entry
