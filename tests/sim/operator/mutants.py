@@ -22,6 +22,7 @@ from bkctl.operations.bookies.stop_evidence import StopEvidence
 from bkctl.operations.metadata import steps
 from bkctl.quorum.failed_bookies import FailedBookies
 from bkctl.replicas.checker import LedgerChecker
+from bkctl.replicas.membership import MembershipCheck
 from bkctl.server.admission.known_fences import KnownFences
 from bkctl.server.gc import ledgers as gc_ledgers
 from bkctl.server.gc import shortage
@@ -374,6 +375,20 @@ MUTANTS = [
         lambda: edited(LifeCycles, "stages", ("ledger_id in directory.tombstones", "False")),
         "reused ids",
         400,
+    ),
+    Mutant(
+        "O53",
+        "a bookie replaces one with given-up entries, and serves those of an earlier ledger with that id",
+        lambda: patch.multiple(MembershipCheck, before_copy=AsyncMock(), after_copy=AsyncMock()),
+        "losses after a reuse",
+        50,
+    ),
+    Mutant(
+        "O54",
+        "replace-bookie accepts a bookie with another ledger, if its entries of this one were given up",
+        lambda: patch.object(MembershipCheck, "without_copy", AsyncMock()),
+        "losses after a reuse",
+        200,
     ),
 ]
 

@@ -46,6 +46,7 @@ class Ledger:
     hit: set[int] = field(default_factory=set)  # entries that lost a replica to a fault
     unreadable: set[int] = field(default_factory=set)  # entries that may have no replica in their write set
     destroyed: set[int] = field(default_factory=set)  # entries that may have no replica at all
+    joined: set[tuple[BookieId, int]] = field(default_factory=set)  # the replicas that a move has assigned
     archived: int = 0  # entries in its export
     source: "Ledger | None" = None  # the exported ledger, if an import has created this one
 
@@ -185,6 +186,8 @@ class Oracle:
             assert after.last_entry_id + 1 >= required, (
                 f"I1: {ledger.name} has {required} acknowledged entries, and ends at {after.last_entry_id}"
             )
+        if before.state is after.state and not ledger.mixed:
+            self._check_joined(ledger, before)
         if ledger.protected and before.state is after.state:
             self._check_replaced(ledger, before)
 
@@ -203,6 +206,21 @@ class Oracle:
         ledger.hit |= lost | cut_off
         ledger.unreadable |= lost | cut_off
         ledger.destroyed |= cut_off
+
+    def _check_joined(self, ledger: Ledger, before: LedgerMetadata) -> None:
+        """Check that a bookie which joins the write set of an entry does not serve another ledger's."""
+        end = before.last_entry_id + 1 if before.closed else before.last_segment.first_entry_id
+        others = [each for each in self.ledgers.values() if each.path == ledger.path and each is not ledger]
+        for entry_id in range(end if others else 0):
+            for new in set(ledger.write_set(entry_id)).difference(_write_set(before, entry_id)):
+                self._world.covered["bookie joins a reused id"] += 1
+                is_given_up = entry_id in LossRecord.of(ledger.metadata).entries
+                self._world.covered["bookie joins a reused id after a loss"] += is_given_up
+                ledger.joined.add((new, entry_id))
+                is_foreign = any(self.has(new, other, entry_id) for other in others)
+                assert not is_foreign or self.has(new, ledger, entry_id) or self._bookies[new].retired, (
+                    f"I2: {new} has joined {ledger.name} with entry {entry_id} of another ledger"
+                )
 
     def _check_replaced(self, ledger: Ledger, before: LedgerMetadata) -> None:
         """Check that a bookie which joins the write set of an entry in a closed segment has that entry."""
@@ -333,9 +351,10 @@ class Oracle:
         if isinstance(result, bytes):
             self._world.covered["entry read"] += 1
             if ledger.unannounced and not all(
-                self.has(b, ledger, entry_id) for b in ledger.write_set(entry_id)
+                self.has(b, ledger, entry_id) or (b, entry_id) in ledger.joined
+                for b in ledger.write_set(entry_id)
             ):
-                return  # a documented limit: a bookie that has missed the entry may serve the earlier one
+                return  # a documented limit: a bookie that has missed the add may serve the earlier entry
             assert result == ledger.payload(entry_id), f"I2: entry {entry_id} of {ledger.name} is {result!r}"
         else:
             assert not ledger.is_readable(entry_id), f"I1: entry {entry_id} of {ledger.name}: {result}"

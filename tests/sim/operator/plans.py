@@ -485,6 +485,27 @@ class _ReuseGenerator(_Generator):
         ending += self.one([], [], [], ["delete B", "undo_deletion A"])
         return [*old, *self.deletion(), self.reuse("B"), "release", *meanwhile, *ending]
 
+    def losses_after_a_reuse(self) -> list[str]:
+        """Let the only spare miss the reuse of an id, and then replace a bookie with lost entries."""
+        quorums = self.one("1/1/1", "2/1/1", "2/1/1", "2/2/2", "2/2/1", "3/2/2")
+        self.quorums, self.bookies = quorums, int(quorums[0]) + 1
+        old = [f"write A {quorums} 4", self.one(*["close A"] * 4, "recover A", "add A 1"), "abandon A"]
+        creator = self.one("library", "library", "command", "java")
+        new = [
+            "crash A.0",
+            "sleep 300",
+            "delete A",
+            f"reuse B A {creator} {quorums} {self.one(0, 2, 4, 4, 6)}",
+        ]
+        ending = self.one(["close B"], ["close B"], ["close B"], ["abandon B"], [])
+        lost = [f"lose B.{index}" for index in range(self.one(1, 1, int(quorums[2])))]
+        repair = self.one(
+            ["accept_loss B"], ["accept_loss B"], ["accept_loss B", "move B.0"], ["add B 2", "close B"],
+            ["accept_loss B", "decommission B.0"], ["accept_loss B", "replace_bookie B.0 A.0"],
+            ["replace_bookie B.0 A.0"], ["move B.0", "accept_loss B"],
+        )  # fmt: skip
+        return [*old, *new, *ending, "start", *lost, "sleep 300", *repair, "autorecovery", "sleep 1500"]
+
     def imports(self) -> list[str]:
         ids = self.one("same", "same", "new")
         exported = [
@@ -531,6 +552,7 @@ PROFILES: dict[str, Callable[..., list[str]]] = {
         _DeletionGenerator.time_for_undo,
         _ReuseGenerator.reused_ids,
         _ReuseGenerator.imports,
+        _ReuseGenerator.losses_after_a_reuse,
     )
 }
 

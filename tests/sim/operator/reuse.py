@@ -23,7 +23,7 @@ from bkctl.operations.ledgers.import_ import check_import
 from bkctl.operations.ledgers.reading import open_reader
 from bkctl.operations.metadata.undo import undo
 from bkctl.quorum.schedule import RoundRobinSchedule
-from bkctl.types import DigestType, EntryId, LedgerId, LedgerMetadata, Segment
+from bkctl.types import BookieId, DigestType, EntryId, LedgerId, LedgerMetadata, Segment
 from tests.sim.operator.oracle import NAME_KEY, Ledger
 from tests.sim.operator.plans import Step
 from tests.sim.operator.processes import URI, Process
@@ -98,6 +98,17 @@ class ReuseSimulation(Simulation):
         """Undo the deletion of this ledger, even if another one has used its id since then."""
         if name in self._deletions and (changes := list(self._deletions[name].changes)):
             self._with_client("undo", partial(self._put_back, partial(undo, changes=changes)))
+
+    def do_replace_bookie(self, old: str, new: str) -> None:
+        """Run `metadata replace-bookie`, although the new bookie does not have the disks of the old one."""
+        for pair in zip(self._bookies(old)[:1], self._bookies(new), strict=False):
+            self._with_client("replace-bookie", partial(self._replace_bookie, *(b.bookie_id for b in pair)))
+
+    async def _replace_bookie(self, old: BookieId, new: BookieId, client: BookKeeper) -> None:
+        admin = BookKeeperAdmin.from_client(client)
+        result = await admin.replace_bookie(await admin.plan_replacement(old, new))
+        self.world.log("operator", str(result))
+        self.world.covered["replace-bookie refused"] += len(result.unchanged)
 
     # -- exports and imports -------------------------------------------------------------------------
 
@@ -197,7 +208,7 @@ class ReuseSimulation(Simulation):
     async def _open_with_loss(self, client: BookKeeper, ledger: Ledger) -> LedgerReader:
         """Excuse the documented limit: entries become leftovers if a bookie notices a reuse too late."""
         for bookie in self.bookies if ledger.unannounced else ():
-            if stored := bookie.server.storage.ledger(ledger.ledger_id):
+            if bookie.server and (stored := bookie.server.storage.ledger(ledger.ledger_id)):
                 ledger.unreadable.update(each for each in range(ledger.sent) if each in stored.leftovers)
         return await super()._open_with_loss(client, ledger)
 

@@ -92,6 +92,7 @@ def test_the_seeds_reach_every_operation():
         *("ledger retained", "repair awaited", "bookie partitioned", "bookie crashed"),
         *("format permitted", "format refused", "deletion requested", "deletion became due"),
         *("id reused by library", "id reused by java", "import: imported", "import: failed"),
+        *("bookie joins a reused id after a loss", "replace-bookie refused"),
     }
     covered = Counter()
     for seed in range(1000):
