@@ -17,7 +17,6 @@ from bkctl.server.admission.fence_lookup import FenceLookup
 from bkctl.server.admission.overwrite_lookup import OverwriteLookup
 from bkctl.server.bookie import Bookie
 from bkctl.server.component import BookieView
-from bkctl.server.directories.directory_set import DirectorySet
 from bkctl.server.directories.isolation import FailureIsolation
 from bkctl.server.directories.markers import ReplicaMarkers
 from bkctl.server.disk_monitor import DirectoryReport
@@ -221,7 +220,6 @@ def new_integrity_check(
 def new_scrubber(
     context: BookieContext,
     bookie: Bookie,
-    directories: DirectorySet,
     isolation: FailureIsolation,
     peers: ListingPeers | None,
     flush: Flush,
@@ -242,7 +240,6 @@ def new_scrubber(
         repair_bytes_per_s=settings.integrity_bytes_per_s,
         repair_limiter=RateLimiter(settings.integrity_bytes_per_s),
         flush=flush,
-        check_directory=directories.check_identity_of,
         suspect_disk=isolation.suspect,
         scan_bytes_max=min(_background_bytes(context) // 4, SCAN_BYTES_MAX),
     )

@@ -14,6 +14,7 @@ from bkctl.server.bookie import Bookie
 from bkctl.server.directories.directory_set import DirectorySet
 from bkctl.server.directories.manager import DirectoryManager
 from bkctl.server.directories.threads import DirectoryThreads
+from bkctl.server.disk_checks import DiskChecks
 from bkctl.server.disk_monitor import DiskSpace
 from bkctl.server.disk_watchdog import DiskWatchdog
 from bkctl.server.gc.collector import GarbageCollector
@@ -44,6 +45,7 @@ class RunningBookie(Protocol):
     deletions: Deletions
     directories: DirectorySet
     directory_manager: DirectoryManager
+    disk_checks: DiskChecks
     index_compaction: IndexCompaction
     integrity: IntegrityCheck | None
     journals: Sequence[Journal]

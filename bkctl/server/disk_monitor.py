@@ -22,9 +22,9 @@ With bkctl.sharedDisk, the size of a file system is the bookie's own files plus 
 then matter only through the bytes that they leave free, here and for everything that reads the reports.
 
 A directory has *failed* if it has vanished, has been replaced (by an unmount, or a mount over it), or cannot
-be read and written. The first two conditions last until a restart, because the open files are on a missing
-disk and new ones would be created on the wrong file system. A directory that is *offline* is not accessed;
-see `server.directories`.
+be read and written. The first two conditions last until a restart, because the bookie keeps using the
+directory that it has pinned, which the next start may not find. A directory that is *offline* is not
+accessed; see `server.directories`.
 
 Source: upstream LedgerDirsMonitor, LedgerDirsManager. Upstream does not monitor journal directories, and
 keeps no reserve.
@@ -37,7 +37,7 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from operator import attrgetter
 from pathlib import Path
-from typing import TypeVar
+from typing import NamedTuple, TypeVar
 
 from bkctl.config.bookie import MIB, BookieSettings
 from bkctl.config.fields import is_auto, nominal
@@ -86,6 +86,22 @@ class DirectoryState(enum.StrEnum):
     OFFLINE = "offline"
 
 
+class Loss(NamedTuple):
+    """Why a path no longer leads to its directory. Both texts follow that path in a message."""
+
+    summary: str
+    with_advice: str
+
+
+_MISSING = Loss("is missing or empty", "is gone; remount its disk and restart the bookie")
+_REPLACED = Loss(
+    "was unmounted or replaced",
+    "is another one than at the start (unmounted, or something is mounted over it); remount its disk and"
+    " restart the bookie",
+)
+_OLDER = Loss(_REPLACED.summary, "is another one than at the start (it has an older label); check its mount")
+
+
 @dataclass(frozen=True, slots=True)
 class DirectoryReport:
     """The state of one configured directory.
@@ -129,9 +145,8 @@ class DiskMonitor:
         offline: Collection[str] = (),
         threads: DirectoryThreads | None = None,
     ) -> None:
-        """Record the identity of each directory that is not `offline`. `check` reports a missing one. Blocks.
+        """Pin each directory that is not `offline` in `fs`. `check` reports a missing one. Blocks.
 
-        These directories are pinned in `fs`, so that no write between two checks reaches another disk.
         With `threads`, the checks stop waiting for a directory when it goes offline.
         """
         self._threads = threads
@@ -141,10 +156,11 @@ class DiskMonitor:
         self._directories = _directories(settings)
         self._at_start: dict[str, tuple[int, int] | None] = {path: None for path, _ in self._directories}
         self._file_systems: dict[int, FileSystem] = {}  # by st_dev
-        self._gone: dict[str, str] = {}
+        self._gone: dict[str, Loss] = {}
         for path in self._at_start:
             if path not in offline:
-                self._identify(path)
+                with suppress(OSError):
+                    self._pin(path)
         self._full: set[tuple[str, DirectoryRole]] = set()
         self._spaces: dict[str, Space] = {}
         self._own_files: dict[str, FileSizes] = {path: {} for path, _ in self._directories}
@@ -154,9 +170,8 @@ class DiskMonitor:
                     self._measure_space(path)
 
     def close(self) -> None:
-        """Unpin the directories, after the bookie has closed its files."""
-        for path in self._at_start:
-            self._fs.unpin(Path(path, "current"))
+        """Unpin the directories, after the bookie has closed its files. Blocks."""
+        self.release(self._at_start)
 
     def reconfigure(self, settings: BookieSettings) -> None:
         """Use reloaded settings from the next check on. Any thread may call this."""
@@ -198,25 +213,20 @@ class DiskMonitor:
         self._full = {(s.path, s.role) for s in found if s.state is DirectoryState.FULL}
         return found
 
-    def check_identity(self) -> None:
-        """Raise OSError if a directory has vanished or been replaced, and so must not be written."""
-        for path, _ in self._directories:
-            if path not in self._offline and (trouble := self._run(self._missing, path)) is not None:
-                raise OSError(f"{path} {trouble}")
+    def loss_of(self, path: str) -> Loss | None:
+        """Return whether a directory has vanished or been replaced, and how. Blocks.
 
-    def check_identity_of(self, paths: Collection[str]) -> None:
-        """Check only these directories as `check_identity` does, on the calling thread."""
-        for path in paths:
-            if (trouble := self._missing(path)) is not None:
-                raise OSError(f"{path} {trouble}")
-
-    def is_gone(self, path: str) -> bool:
-        """Return whether a directory has vanished or been replaced. Blocks."""
-        return self._missing(path) is not None
+        Only this access uses the configured path instead of the pinned directory.
+        """
+        if path not in self._gone:
+            now = _identity(path)
+            if now is None or now != self._at_start[path]:
+                self._gone[path] = _MISSING if now is None else _REPLACED
+        return self._gone.get(path)
 
     def note_replaced(self, path: str) -> None:
         """Treat a directory as replaced, although its device and inode are unchanged."""
-        self._gone[path] = "is another one than at the start (it has an older label); check its mount"
+        self._gone[path] = _OLDER
 
     def is_ignored(self, path: str) -> bool:
         """Return whether a directory is offline. This does not block."""
@@ -227,17 +237,19 @@ class DiskMonitor:
         self._offline = self._offline.union(paths)
 
     def expect(self, paths: Collection[str]) -> None:
-        """Record the identity of directories that are about to come online. Blocks."""
+        """Pin directories that are about to come online. Blocks. Raises OSError."""
         for path in paths:
-            self._identify(path)
+            self._pin(path)
             self._gone.pop(path, None)
 
-    def _identify(self, path: str) -> None:
-        try:
-            self._fs.pin(Path(path, "current"))
-            identity = _identity(path)
-        except OSError:
-            identity = None
+    def release(self, paths: Collection[str]) -> None:
+        """Unpin directories whose files are closed, so that their disks can be unmounted. Blocks."""
+        for path in paths:
+            self._fs.unpin(Path(path, "current"))
+
+    def _pin(self, path: str) -> None:
+        identity = _identity(path)  # first, so that `loss_of` notices an unmount between these two steps
+        self._fs.pin(Path(path, "current"))
         if identity is not None:
             self._file_systems[identity[0]] = file_system_of(Path(path, "current"), identity[0])
         self._at_start[path] = identity
@@ -255,7 +267,7 @@ class DiskMonitor:
             total, usable = self._run(self._measure_space, path)
             trouble = trouble or self._run(self._unusable, path)
             if role is DirectoryRole.JOURNAL:
-                journal_bytes, transient_bytes = self._run(_journal_bytes, path)
+                journal_bytes, transient_bytes = self._run(self._measure_journals, path)
         except OSError as error:
             total, usable = 0, 0
             trouble = trouble or f"cannot be read: {error.strerror or error}"
@@ -294,16 +306,23 @@ class DiskMonitor:
         return check(path) if self._threads is None else self._threads.run(path, check, path)
 
     def _measure_space(self, path: str) -> tuple[int, int]:
-        total, usable = self._fs.total_bytes(Path(path)), self._fs.usable_bytes(Path(path))
-        if (identity := self._at_start[path]) is None:
+        identity = self._at_start[path]
+        directory = Path(path) if identity is None else Path(path, "current")
+        total, usable = self._fs.total_bytes(directory), self._fs.usable_bytes(directory)
+        if identity is None:
             return total, usable
         file_system = self._file_systems[identity[0]]
         if self._settings.shared_disk:
             devices = {device for device, its in self._file_systems.copy().items() if its == file_system}
-            self._own_files[path] = measure_files(os.path.join(path, "current"))
+            with self._fs.locate(directory) as located:
+                self._own_files[path] = measure_files(str(located))
             total = usable + bytes_on_devices(devices, self._own_files.values())
         self._spaces[path] = Space(file_system, total, usable)
         return total, usable
+
+    def _measure_journals(self, path: str) -> tuple[int, int]:
+        with self._fs.locate(Path(path, "current")) as located:
+            return _journal_bytes(located)
 
     def _classify(self, measured: DirectoryReport, hold: bool) -> DirectoryReport:
         """Determine a directory's state. With `hold`, a full directory stays full despite its own usage."""
@@ -335,21 +354,15 @@ class DiskMonitor:
         return replace(measured, state=state, reason=why, recovery_adds=recovery_adds)
 
     def _missing(self, path: str) -> str | None:
-        if path not in self._gone:
-            now = _identity(path)
-            if now is None:
-                self._gone[path] = "is gone; remount its disk and restart the bookie"
-            elif now != self._at_start[path]:
-                self._gone[path] = (
-                    "is another one than at the start (unmounted, or something is mounted over it); remount"
-                    " its disk and restart the bookie"
-                )
-        return self._gone.get(path)
+        loss = self.loss_of(path)
+        return None if loss is None else loss.with_advice
 
     def _unusable(self, path: str) -> str | None:
         """Return why the directory is unusable, or None. Raises OSError if its cookie cannot be read."""
         current = Path(path, "current")
-        if not os.access(current, os.R_OK | os.W_OK | os.X_OK):
+        with self._fs.locate(current) as located:
+            is_accessible = os.access(located, os.R_OK | os.W_OK | os.X_OK)
+        if not is_accessible:
             return "cannot be read and written; check its owner, its mode and whether it is mounted read-only"
         read_file(self._fs, current / "VERSION", SMALL_FILE_BYTES_MAX)
         return None
@@ -411,9 +424,9 @@ def _identity(path: str) -> tuple[int, int] | None:
     return found.st_dev, found.st_ino
 
 
-def _journal_bytes(path: str) -> tuple[int, int]:
+def _journal_bytes(current: Path) -> tuple[int, int]:
     """Return the size of a directory's journal files, and that of those which have no second name."""
-    files = [*stat_files(os.path.join(path, "current"), lambda name: name.endswith(".txn"))]
+    files = [*stat_files(str(current), lambda name: name.endswith(".txn"))]
     return sum(each.st_size for each in files), sum(each.st_size for each in files if each.st_nlink == 1)
 
 

@@ -75,4 +75,4 @@ class Environment:
 
     def open_log_metadata(self, current: Path, index_current: Path) -> EntryLogMetadataStore:
         """Open the garbage collector's cache for a ledger directory and its index directory. Blocks."""
-        return open_log_metadata(current, index_current)
+        return open_log_metadata(current, index_current, self.fs.locate)

@@ -249,7 +249,7 @@ class BookieServer:
             storage,
             self.journals,
             context.threads.fs,
-            check_directories=directories.check_writable,
+            require_recorded=directories.require_recorded,
             retain=directories.retention.retain,
             persisted=replayed.marks,
             labels=labels,
@@ -272,9 +272,7 @@ class BookieServer:
             settings, storage, lambda: self.mode.policy.reports
         )
         self.integrity = assembly.new_integrity_check(context, self.bookie, peers, self.flush)
-        self.scrubber = assembly.new_scrubber(
-            context, self.bookie, directories, self.isolation, peers, self.flush
-        )
+        self.scrubber = assembly.new_scrubber(context, self.bookie, self.isolation, peers, self.flush)
         self.disk_checks = DiskChecks(
             settings,
             directories,
@@ -504,7 +502,9 @@ class BookieServer:
         await self.labels.close()
         self.reads.close()
         self.abandoned = self.directories.blocked or self.labels.blocked
-        if not self.abandoned:
-            await context.exits.aclose()
-        if clean:
-            await context.run_step(clear_dirty, self.storage.online_directories, context.environment.fs)
+        try:
+            if clean:  # while the directories are still pinned
+                await context.run_step(clear_dirty, self.storage.online_directories, context.environment.fs)
+        finally:
+            if not self.abandoned:
+                await context.exits.aclose()

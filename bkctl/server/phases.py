@@ -33,7 +33,7 @@ from bkctl.server.directories.startup import (
 from bkctl.server.directories.threads import DirectoryThreads
 from bkctl.server.disk_monitor import DirectoryReport, DiskMonitor
 from bkctl.server.environment import Environment
-from bkctl.server.identity import CookieValidation, DirectoryLocks, check_cookies, current_directories
+from bkctl.server.identity import CookieValidation, DirectoryLocks, check_cookies
 from bkctl.server.integrity.preboot_check import PreBootCheck
 from bkctl.server.integrity.unclean_shutdown import is_dirty
 from bkctl.server.replay import ReplayCallback, replay_journal
@@ -137,8 +137,8 @@ async def check_disks(context: BookieContext) -> CheckedDisks:
     await store.migration.wait_until_writable(f"bookie {context.bookie_id}")
     validation = await check_cookies(settings, usable, context.bookie_id, store, threads.control)
     monitor = await context.run_step(DiskMonitor, settings, fs, offline_paths(settings, plan.record), threads)
-    context.exits.callback(monitor.close)
-    await context.run_step(confirm_plan, settings, fs, plan, validation)
+    context.close_on_exit(monitor.close)
+    await context.run_step(confirm_plan, settings, fs, plan, validation, monitor)
     await context.run_step(mark_unchecked, fs, validation.empty)
     return CheckedDisks(plan, locks, validation, monitor)
 
@@ -174,7 +174,7 @@ def _open_directories(context: BookieContext, checked: CheckedDisks) -> Director
 def _load_history(plan: StartPlan, directories: DirectorySet) -> StoreHistory:
     storage = directories.disks.storage
     currents = plan.newest_first(storage.online_directories)
-    history = StoreHistory(directories.disks.threads.fs, currents, directories.check_writable)
+    history = StoreHistory(directories.disks.threads.fs, currents, directories.require_recorded)
     history.replicate()
 
     def follow_directories() -> None:
@@ -196,8 +196,8 @@ def _replay(
     context: BookieContext, disks: OpenDisks, replaying: ReplayCallback, loop: asyncio.AbstractEventLoop
 ) -> ReplayedJournals:
     settings, storage, fs = context.settings, disks.storage, context.environment.fs
-    crashed = is_dirty(storage.online_directories)
-    currents = current_directories(settings.journal_directories)
+    crashed = is_dirty(storage.online_directories, fs)
+    currents = [Path(path, "current") for path in settings.journal_directories]
     for number, current in enumerate(currents):
         if (mark := disks.preboot.replay_start(fs, number)) is not None:
             replay_journal(

@@ -84,15 +84,14 @@ class Checkpointer:
         storage: LedgerStorage,
         journals: Sequence[CheckpointedJournal],
         fs: Fs,
-        check_directories: Callable[[], None] = lambda: None,
+        require_recorded: Callable[[], None] = lambda: None,
         *,
         retain: Callable[[int, Sequence[LogMark]], Awaitable[None]] | None = None,
         persisted: Sequence[LogMark] = (),
         labels: VolumeLabels | None = None,
         wanted: asyncio.Event | None = None,
     ) -> None:
-        """`check_directories` must raise OSError if a directory has been replaced since startup, or if one is
-        offline and that is not durable yet.
+        """`require_recorded` must raise OSError if a directory is offline and that is not durable yet.
 
         `retain` is required if a directory can go offline. It must keep the journal records of the directory
         at the given position from the given marks on. It needs the marks that are `persisted` so far.
@@ -104,7 +103,7 @@ class Checkpointer:
         self._retain = retain
         self._persisted = persisted
         self._storage = storage
-        self.check_directories = check_directories
+        self._require_recorded = require_recorded
         self._journals = journals
         self._fs = fs
         self._lock = asyncio.Lock()
@@ -166,7 +165,7 @@ class Checkpointer:
     async def _rotate_and_flush(self, resume_writers: Callable[[], None]) -> list[LogMark]:
         """Flush every directory, and return the marks before which that has covered all records."""
         self._unmarked_flushes += 1
-        await self._keep_flushing(self._check, resume_writers)
+        self._require_recorded()
         await self._flush(resume_writers)
         marks = [journal.mark() for journal in self._journals]
         self._appended = [journal.appended for journal in self._journals]
@@ -232,12 +231,9 @@ class Checkpointer:
             for flush in flushes.values():
                 flush.cancel()  # the next `_flush` completes it
 
-    async def _check(self) -> None:
-        await run_in(self._storage.mark_thread, self.check_directories, on_cancel=Cancel.ABANDON)
-
     async def _retain_unflushed(self) -> None:
         """Retain the journal records of the directories that have gone offline."""
-        await self._check()  # a directory that goes offline after this has flushed to the right disk
+        self._require_recorded()
         for number, directory in enumerate(self._storage.directories):
             if isinstance(directory, OfflineDirectory) and not directory.records_retained:
                 assert self._retain is not None
@@ -353,7 +349,7 @@ class Checkpointer:
 
     async def _write_marks(self, marks: Sequence[LogMark]) -> None:
         """Write lastMark on each directory's own thread, so that a hung disk blocks no other directory."""
-        await self._check()
+        self._require_recorded()
         writes = {
             directory: start_in(directory.thread, self._write_marks_of, directory, marks)
             for directory in self._storage.directories
@@ -365,18 +361,14 @@ class Checkpointer:
     def _write_marks_of(self, directory: DirectoryStorage, marks: Sequence[LogMark]) -> None:
         for number, mark in enumerate(marks):
             with suppress(OSError):  # `_persist` raises it if no directory has the mark
-                write_last_mark(
-                    self._fs, [directory.directory], number, len(marks), mark, self.check_directories
-                )
+                write_last_mark(self._fs, [directory.directory], number, len(marks), mark)
 
     def _persist(self, marks: Sequence[LogMark]) -> None:
         """Write lastMark. Runs on `mark_thread`."""
-        self.check_directories()  # again, to confirm that the flush went to the right disks
+        self._require_recorded()
         count = len(self._journals)
         for number, mark in enumerate(marks):
-            write_last_mark(
-                self._fs, self._storage.online_directories, number, count, mark, self.check_directories
-            )
+            write_last_mark(self._fs, self._storage.online_directories, number, count, mark)
 
     def _release_journals(self, marks: Sequence[LogMark]) -> None:
         """Seal or delete the journal files before these marks. Runs on `mark_thread`."""

@@ -7,7 +7,6 @@ Source: upstream EntryLogManagerBase, EntryLoggerAllocator. Unlike upstream, log
 empty log is left behind.
 """
 
-import errno
 import os
 import time
 from bisect import bisect_left
@@ -57,7 +56,6 @@ class EntryLogWriter:
         self._fs = fs
         self.log_bytes_max = log_bytes_max
         self._next_id = _first_id(directory, fs)
-        self._noted_id = False
         self._log: _NewLog | None = None
         self._unforced: list[_NewLog] = []
         self.page_cache = PageCacheWindow(directory, fs)
@@ -191,20 +189,13 @@ class EntryLogWriter:
         return [log_id for log_id in log_ids(self._directory, self._fs) if log_id not in open_ids]
 
     def allocate_id(self) -> int:
-        """Allocate an id for a new log, and record it in `lastId`. Raises OSError.
-
-        This also fails if `lastId` has vanished, because then the disk was unmounted and a new log would be
-        created on the file system below the mount point.
-        """
+        """Allocate an id for a new log, and record it in `lastId`. Raises OSError."""
         last_id = self._directory / small_files.LAST_ID_NAME
-        if self._noted_id and not self._fs.exists(last_id):
-            raise OSError(errno.ENOENT, "the file has vanished, with its directory", str(last_id))
         log_id = self._next_id
         while self._fs.exists(self._directory / fmt.file_name(log_id)):
             log_id = fmt.following_log_id(log_id)
         data = small_files.encode_last_id(log_id)
         write_file(self._fs, last_id, data, sync=False)
-        self._noted_id = True
         self._next_id = fmt.following_log_id(log_id)
         return log_id
 

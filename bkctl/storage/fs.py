@@ -1,6 +1,6 @@
 """The file system interface of the storage layer, which lets tests drop, tear and fail writes.
 
-All file access in `bkctl.storage` goes through an `Fs`, except RocksDB's. Invariants of every implementation:
+All file access in `bkctl.storage` goes through an `Fs`, or uses its `locate`. Every implementation ensures:
 
 - `write` and `write_all` write every byte or raise, so a caller never sees a short write.
 - Data is durable only after `fdatasync` or `fsync` of the file, and a name only after `fsync_dir` of its
@@ -16,7 +16,7 @@ import os
 import threading
 import time
 from collections.abc import Container, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from functools import cached_property
 from pathlib import Path
 from typing import Protocol
@@ -53,14 +53,13 @@ class Fs(Protocol):
     """A file system with descriptor-based file access. Every call may block and may raise OSError."""
 
     def pin(self, directory: Path) -> None:
-        """Change the files at this path only while it leads to the same directory as now.
-
-        Otherwise, opening one for writing, or renaming, linking or deleting it, raises FileNotFoundError.
-        So does `fsync_dir`, because a sync of another directory would make no name durable.
-        """
+        """Let this path, and all paths below it, lead to the same directory as now, even after an unmount."""
 
     def unpin(self, directory: Path) -> None:
-        """Undo `pin`, if the directory is pinned. This does not block."""
+        """Undo `pin`, if the directory is pinned, so that its disk can be unmounted."""
+
+    def locate(self, path: Path) -> AbstractContextManager[Path]:
+        """Yield the path by which a call outside this interface must access a file, within the block."""
 
     def open(self, path: Path, flags: int) -> int:
         """Open a file with `os.open` flags, and return its descriptor. New files get mode 0o644."""
@@ -163,14 +162,15 @@ class OsFs:
     def unpin(self, directory: Path) -> None:
         self._directories.unpin(directory)
 
-    def open(self, path: Path, flags: int) -> int:
-        if flags & (os.O_WRONLY | os.O_RDWR | os.O_CREAT):
-            return self._open_to_change(path, flags)
-        return os.open(path, flags)
+    def locate(self, path: Path) -> AbstractContextManager[Path]:
+        return self._directories.locate(path)
 
-    def _open_to_change(self, path: Path, flags: int) -> int:
-        with self._directories.locate(path) as (name, parent):
-            return os.open(name, flags, 0o644, dir_fd=parent)
+    def open(self, path: Path, flags: int) -> int:
+        return self._open_located(path, flags)
+
+    def _open_located(self, path: Path, flags: int) -> int:
+        with self.locate(path) as located:
+            return os.open(located, flags, 0o644)
 
     def close(self, fd: int) -> None:
         os.close(fd)
@@ -277,39 +277,39 @@ class OsFs:
             os.posix_fadvise(fd, offset, size_bytes, os.POSIX_FADV_WILLNEED)
 
     def fsync_dir(self, path: Path) -> None:
-        fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
+        fd = self._open_located(path, os.O_RDONLY | os.O_DIRECTORY)
         try:
-            self._directories.check(path, fd)
             self.fsync(fd)
         finally:
             os.close(fd)
 
     def exists(self, path: Path) -> bool:
-        return os.path.exists(path)
+        with self.locate(path) as located:
+            return os.path.exists(located)
 
     def listdir(self, path: Path) -> list[str]:
-        return sorted(os.listdir(path))
+        with self.locate(path) as located:
+            return sorted(os.listdir(located))
 
     def mkdir(self, path: Path) -> None:
-        os.makedirs(path, exist_ok=True)
+        with self.locate(path) as located:
+            os.makedirs(located, exist_ok=True)
 
     def rename(self, old: Path, new: Path) -> None:
-        locate = self._directories.locate
-        with locate(old) as (old_name, old_parent), locate(new) as (new_name, new_parent):
-            os.replace(old_name, new_name, src_dir_fd=old_parent, dst_dir_fd=new_parent)
+        with self.locate(old) as source, self.locate(new) as target:
+            os.replace(source, target)
 
     def link(self, old: Path, new: Path) -> None:
-        locate = self._directories.locate
-        with locate(old) as (old_name, old_parent), locate(new) as (new_name, new_parent):
-            os.link(old_name, new_name, src_dir_fd=old_parent, dst_dir_fd=new_parent)
+        with self.locate(old) as source, self.locate(new) as target:
+            os.link(source, target)
 
     def unlink(self, path: Path) -> None:
-        with self._directories.locate(path) as (name, parent):
-            os.unlink(name, dir_fd=parent)
+        with self.locate(path) as located:
+            os.unlink(located)
 
     def discard(self, path: Path) -> None:
         try:
-            fd = self._open_to_change(path, os.O_RDWR)
+            fd = self._open_located(path, os.O_RDWR)
         except PermissionError:  # another user owns the file, but it can still be unlinked
             self.unlink(path)
             return
@@ -325,11 +325,13 @@ class OsFs:
             os.close(fd)
 
     def usable_bytes(self, path: Path) -> int:
-        stat = os.statvfs(path)
+        with self.locate(path) as located:
+            stat = os.statvfs(located)
         return stat.f_bavail * stat.f_frsize
 
     def total_bytes(self, path: Path) -> int:
-        stat = os.statvfs(path)
+        with self.locate(path) as located:
+            stat = os.statvfs(located)
         return stat.f_blocks * stat.f_frsize
 
 
@@ -447,15 +449,14 @@ def read_file(fs: Fs, path: Path, size_bytes_max: int) -> bytes:
         return fs.read(fd, min(fs.size(fd), size_bytes_max), 0)  # a read allocates all that it requests
 
 
-def write_file(fs: Fs, path: Path, data: Buffer, *, sync: bool, create: bool = True) -> None:
+def write_file(fs: Fs, path: Path, data: Buffer, *, sync: bool) -> None:
     """Overwrite a small file in place, as upstream does with lastMark and lastId.
 
     The file is truncated only after the write, so a crash never leaves it empty. A file of at most one sector
     has either the old or the new content. With `sync`, the name of a new file is made durable too.
-    Without `create`, a missing file raises FileNotFoundError.
     """
     existed = fs.exists(path)
-    with open_file(fs, path, os.O_WRONLY | os.O_CREAT if create else os.O_WRONLY) as fd:
+    with open_file(fs, path, os.O_WRONLY | os.O_CREAT) as fd:
         fs.write(fd, data, 0)
         if fs.size(fd) > len(data):
             fs.truncate(fd, len(data))

@@ -11,6 +11,7 @@ from collections import Counter, defaultdict
 from collections.abc import Collection, Sequence
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 
 import numpy as np
@@ -22,6 +23,7 @@ from bkctl.formats.entry import LEDGER_LENGTH
 from bkctl.formats.journal import SECTOR_BYTES, JournalRecord, RecordKind, SuspectRecord
 from bkctl.formats.journal_commit import count_zero_sectors
 from bkctl.formats.record_scan import has_crc
+from bkctl.storage import index
 from bkctl.storage.device.devices import Devices
 from bkctl.storage.device.scheduler import STEP_BYTES_MAX
 from bkctl.storage.directory_storage import (
@@ -33,7 +35,7 @@ from bkctl.storage.directory_storage import (
 from bkctl.storage.disk_executor import DiskExecutor, NewPool
 from bkctl.storage.entry_log import SIZE_BYTES_MAX
 from bkctl.storage.fs import NO_SPACE, Fs, suppress_errno
-from bkctl.storage.index import LEDGERS_NAME, OpenIndexes, open_indexes
+from bkctl.storage.index import LEDGERS_NAME, OpenIndexes
 from bkctl.storage.index.corruption import advising_rebuild, needs_rebuild
 from bkctl.storage.index.database import divide_index_memory
 from bkctl.storage.journal.files import FileRecords
@@ -91,14 +93,14 @@ class LedgerStorage:
         settings: StorageSettings,
         fs: Fs,
         *,
-        open_indexes: OpenIndexes = open_indexes,
+        open_indexes: OpenIndexes | None = None,
         new_pool: NewPool = DiskExecutor,
     ) -> None:
         self.new_pool = new_pool
         self.devices = Devices(settings.journal_directories, min(settings.step_bytes_max, STEP_BYTES_MAX))
         self._settings = settings
         self._fs = fs
-        self._open_indexes = open_indexes
+        self._open_indexes = open_indexes or partial(index.open_indexes, locate=fs.locate)
         self._block_cache = divide_index_memory(settings.index_bytes)
         self._open: dict[DirectoryStorage, ExitStack] = {}  # how to close each
         self.directories: tuple[DirectoryStorage, ...] = ()

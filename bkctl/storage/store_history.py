@@ -38,15 +38,15 @@ class StoreHistory:
     """
 
     def __init__(
-        self, fs: Fs, directories: Sequence[Path], check_directories: Callable[[], None] = lambda: None
+        self, fs: Fs, directories: Sequence[Path], require_recorded: Callable[[], None] = lambda: None
     ) -> None:
         """Load the files from one of the `current` directories. Raises BookieStartError if one is corrupt.
 
-        `check_directories` raises OSError if a directory was unmounted or replaced.
+        `require_recorded` raises OSError if a directory is offline and that is not durable yet.
         """
         self.directories = directories
         self._fs = fs
-        self._check_directories = check_directories
+        self._require_recorded = require_recorded
         self._incomplete: set[Path] = set()
         found = (current for current in directories if _has_record(fs, current))
         self._directory = next(found, directories[0])
@@ -144,7 +144,7 @@ class StoreHistory:
 
     def _write_everywhere(self, name: str, data: bytes) -> None:
         for current in self.directories:
-            self._check_directories()
+            self._require_recorded()
             if current in self._incomplete:
                 self.copy_to(current)
                 self._incomplete.discard(current)

@@ -86,7 +86,31 @@ static void report(const char *fault, const char *call, const char *path) {
         memcpy(shared->report + end - length, line, length);
 }
 
+static const char *path_of(long fd) {
+    static __thread char path[PATH_BYTES];
+    char link[32];
+    int saved = errno;
+    snprintf(link, sizeof link, "/proc/self/fd/%d", (int)fd);
+    long length = syscall(SYS_readlinkat, AT_FDCWD, link, path, sizeof path - 1);
+    path[length < 0 ? 0 : length] = 0;
+    errno = saved;
+    return path;
+}
+
+/* Return the ordinary path of a file that a bookie names through a pinned directory. */
+static const char *resolve(const char *path) {
+    static const char prefix[] = "/proc/self/fd/";
+    static __thread char resolved[2 * PATH_BYTES];
+    if (!path || strncmp(path, prefix, sizeof prefix - 1))
+        return path;
+    char *rest;
+    long fd = strtol(path + sizeof prefix - 1, &rest, 10);
+    snprintf(resolved, sizeof resolved, "%s%s", path_of(fd), rest);
+    return resolved;
+}
+
 static void enter(const char *call, const char *path) {
+    path = resolve(path);
     if (!root || !path || !is_below(path, root))
         return;
     if (is_main_thread())
@@ -98,17 +122,6 @@ static void enter(const char *call, const char *path) {
     shared->blocked_calls += is_hung(path);
     while (is_hung(path))
         sleep_until(now_ns() + POLL_NS);
-}
-
-static const char *path_of(long fd) {
-    static __thread char path[PATH_BYTES];
-    char link[32];
-    int saved = errno;
-    snprintf(link, sizeof link, "/proc/self/fd/%d", (int)fd);
-    long length = syscall(SYS_readlinkat, AT_FDCWD, link, path, sizeof path - 1);
-    path[length < 0 ? 0 : length] = 0;
-    errno = saved;
-    return path;
 }
 
 static void time_iteration(int begins) {
@@ -138,7 +151,7 @@ static Volume *volume_at(int fd, long name_address) {
     const char *name = name_address ? (const char *)name_address : "";
     char current[PATH_BYTES] = "", path[2 * PATH_BYTES];
     if (*name == '/')
-        return volume_of(name);
+        return volume_of(resolve(name));
     if (fd == AT_FDCWD)
         syscall(SYS_getcwd, current, sizeof current);
     snprintf(path, sizeof path, "%s/%s", fd == AT_FDCWD ? current : path_of(fd), name);

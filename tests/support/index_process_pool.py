@@ -8,12 +8,17 @@ the start or the end of these processes needs the marker `own_index_processes`.
 import os
 import resource
 import threading
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
+import psutil
+
 from bkctl.storage.rocksdb.process import _ExitedError, _Process
 
-_IDLE_MAX = 4  # each keeps 17 file descriptors open
+_IDLE_MAX = 4  # each keeps 18 file descriptors open
+_DIRECTORIES_MAX = 200  # a process keeps a descriptor of every directory that it has served
 
 
 def _inherited() -> tuple[object, ...]:
@@ -40,7 +45,9 @@ class IndexProcessPool:
     def take_back(self, process: _Process) -> None:
         with self._lock:
             self._idle.append(process)
-            if len(self._idle) > _IDLE_MAX:
+            if psutil.Process(process.child.pid).num_fds() > _DIRECTORIES_MAX:
+                self._idle.pop().stop()
+            elif len(self._idle) > _IDLE_MAX:
                 self._idle.pop(0).stop()
 
     def clear(self) -> None:
@@ -58,19 +65,23 @@ class _Lease:
         self._process: _Process | None = process
         self._lock = threading.Lock()
         self._calls = 0  # in flight
-        self._open_databases: set[int] = set()  # only the end of the process would release their locks
+
+    def open(self, number: int, directory_fd: int, arguments: tuple[object, ...]) -> int:
+        with self._calling() as process:
+            return process.open(number, directory_fd, arguments)
 
     def call(self, number: int, method: str, arguments: tuple[object, ...]) -> tuple[Any, int]:
+        with self._calling() as process:
+            return process.call(number, method, arguments)
+
+    @contextmanager
+    def _calling(self) -> Iterator[_Process]:
         with self._lock:
             if (process := self._process) is None:
                 raise _ExitedError("its process was stopped")
             self._calls += 1
-            if method == "open":
-                self._open_databases.add(number)
-            elif method == "close":
-                self._open_databases.discard(number)
         try:
-            return process.call(number, method, arguments)
+            yield process
         finally:
             with self._lock:
                 self._calls -= 1
@@ -78,7 +89,7 @@ class _Lease:
     def stop(self) -> None:
         with self._lock:
             process, self._process = self._process, None
-            is_idle = not self._calls and not self._open_databases
+            is_idle = not self._calls
         if process is not None and is_idle and self.child.poll() is None:
             self._pool.take_back(process)
         elif process is not None:

@@ -8,6 +8,7 @@ from collections.abc import Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import fields
+from functools import partial
 from pathlib import Path
 
 from aiohttp import web
@@ -156,7 +157,7 @@ def _names(threads: DirectoryThreads, directories: Sequence[str], pattern: str) 
     found = []
     for directory in directories:
         with suppress(OSError):  # it has failed or gone offline
-            found += threads.run(directory, _list_files, Path(directory, "current"), pattern)
+            found += threads.inspect(Path(directory, "current"), partial(_list_files, pattern=pattern))
     return "".join(f"{name}\t" for _, name in sorted(found))
 
 

@@ -255,8 +255,12 @@ class AdminService:
         self, _request: pb.ListLedgerDirectoriesRequest
     ) -> pb.LedgerDirectories:
         server = self._serving()
+        detached = await server.directories.find_detached()
+        if detached:
+            server.disk_checks.request_after_current()
         numbers = range(len(server.storage.directories))
-        return pb.LedgerDirectories(directories=[directory_message(server, number) for number in numbers])
+        messages = [directory_message(server, number, detached.get(number, "")) for number in numbers]
+        return pb.LedgerDirectories(directories=messages)
 
     async def take_directory_offline(self, request: pb.TakeDirectoryOfflineRequest) -> pb.LedgerDirectory:
         server = self._serving()

@@ -400,17 +400,23 @@ def rss_bytes() -> int:
         return 0
 
 
-def directory_message(server: RunningBookie, number: int) -> pb.LedgerDirectory:
-    """Return the state of the ledger directory at this position."""
+def directory_message(server: RunningBookie, number: int, failure: str = "") -> pb.LedgerDirectory:
+    """Return the state of the ledger directory at this position.
+
+    A directory in service has failed if the last disk check says so, or if the caller knows a `failure`.
+    """
     statuses = server.directories.statuses
     status = statuses[number]
+    failed = (each for each in server.mode.policy.reports if each.state is DirectoryState.FAILED)
+    failure = next((each.reason for each in failed if each.path in status.paths), failure)
+    has_failed = bool(failure) and status.state is not ServiceState.OFFLINE
     return pb.LedgerDirectory(
         number=number,
         count=len(statuses),
         path=status.paths[0],
         index_path=status.paths[-1],
-        state=status.state,
-        reason=status.reason,
+        state=DirectoryState.FAILED if has_failed else status.state,
+        reason=failure if has_failed else status.reason,
         changed_ms=status.since_ms,
         ledgers=len(server.storage.directories[number].ledgers),
         released=status.state is ServiceState.OFFLINE and status.released,

@@ -62,6 +62,7 @@ def list_directories(bookies: Bookies = None) -> None:
     """List the ledger directories of running bookies: `bkctl disk list b1:3181`.
 
     A directory is online, offline, or restoring while the bookie copies its entries from other bookies.
+    It is failed if it is unusable but has not gone offline, as when it is the bookie's only one.
     Without an argument, this asks all registered bookies.
 
     A terminal also shows the space of each directory's file system. Scripts get it with

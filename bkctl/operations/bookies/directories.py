@@ -19,7 +19,8 @@ class LedgerDirectory:
         count: The number of the bookie's ledger directories.
         path: The directory, as configured.
         index_path: Its index directory, which goes offline and online with it.
-        state: "online", "offline", or "restoring" while lost entries are copied from other bookies.
+        state: "online", "offline", or "restoring" while lost entries are copied from other bookies. It is
+            "failed" if the directory is unusable but has not gone offline.
         reason: Why it went offline. Empty once it has been restored.
         changed_ms: When its state last changed, or None if it never did.
         ledgers: The number of ledgers that it serves.

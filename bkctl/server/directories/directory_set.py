@@ -42,6 +42,7 @@ from bkctl.storage.pools import Cancel, run_in, start_in
 log = logging.getLogger(__name__)
 
 _CLOSE_WAIT_S = 10.0
+_DETACHMENT_WAIT_S = 1.0
 _REASON_CHARS_MAX = 1000
 
 
@@ -154,15 +155,13 @@ class DirectorySet:
         self.require_recorded()
         return offline_paths(self._settings, self.record)
 
-    def check_writable(self) -> None:
-        """Raise OSError unless the set of directories is the recorded one, on the same disks (any thread)."""
-        self.require_recorded()
-        self.disks.monitor.check_identity()
-
-    def check_identity_of(self, current: Path) -> None:
-        """Raise OSError if this ledger directory or its index was unmounted or replaced. Blocks."""
-        (slot,) = (slot for slot in self.slots if slot.currents[0] == current)
-        self.disks.monitor.check_identity_of(slot.paths)
+    async def find_detached(self) -> dict[int, str]:
+        """Return why each directory in service is no longer at its path, without waiting for a hung disk."""
+        slots = [slot for slot in self.slots if slot.in_service and not slot.stalls]
+        checks = {slot.number: slot.start(slot.describe_detachment) for slot in slots}
+        await running_time.wait(checks.values(), _DETACHMENT_WAIT_S)
+        done = {number: check for number, check in checks.items() if check.done() and not check.exception()}
+        return {number: reason for number, check in done.items() if (reason := check.result())}
 
     # -- startup and shutdown ----------------------------------------------------------------------
 
@@ -242,7 +241,7 @@ class DirectorySet:
         reason = reason[:_REASON_CHARS_MAX]
         log.error("%s goes offline: %s", slot.path, reason)
         self._recorded = False
-        # If the disk vanished during startup, the bookie may have opened an empty index on its mount point.
+        # During startup, the storage may lack the ledgers that only the journal has.
         slot.retire(complete=self.started)
         entry = DirectoryEntry(ServiceState.OFFLINE, 0, now_ms(), reason, slot.mounts)
         self.record = self.record.with_entry(slot.number, entry)
@@ -347,10 +346,8 @@ class DirectorySet:
         await run_in(self._control, write_to_journals, fs, journals, record, on_cancel=Cancel.ABANDON)
 
     def _write_copies(self, slot: DirectorySlot, record: DirectoryRecord) -> None:
-        for path in slot.paths:
-            if self.disks.monitor.is_gone(path):  # a copy would make a stale disk look current
-                raise OSError(errno.ENOENT, "it was unmounted or replaced", path)
-            write_copy(self.disks.fs, Path(path, "current"), record)
+        for current in slot.currents:
+            write_copy(self.disks.fs, current, record)
 
 
 def _call_all(callbacks: Sequence[Callable[[], object]]) -> None:

@@ -270,9 +270,6 @@ class LabelWriter:
 
     def _write(self, member: _Member, label: DirectoryLabel) -> OSError | None:
         """Write one label, and return the error, because the caller may have stopped waiting. Blocks."""
-        gone = OSError(errno.ENOENT, "it was unmounted or replaced", member.path)
-        if self._monitor.is_gone(member.path):
-            return gone
         try:
             if member.label is None:
                 create_label(self._fs, Path(member.path, "current"), label)
@@ -281,6 +278,7 @@ class LabelWriter:
         except OSError as error:
             if isinstance(error, UnexpectedLabelError) and member.path in self._separable:
                 self._monitor.note_replaced(member.path)  # the next disk check takes it offline
-            return gone if self._monitor.is_gone(member.path) else error.with_traceback(None)
+                return OSError(errno.ENOENT, "it was unmounted or replaced", member.path)
+            return error.with_traceback(None)
         member.label = label
         return None

@@ -176,9 +176,10 @@ class DirectoryManager:
             entry = directories.record.entries[number]
             try:
                 await slot.begin_join()
-                await self._check_disks(slot, entry, keep_data=keep_data, force=force)
+                check = partial(self._check_disks, slot, entry, keep_data=keep_data, force=force)
+                await check()
                 if not dry_run:
-                    await directories.uninterrupted(partial(self._join, slot, entry, keep_data))
+                    await directories.uninterrupted(partial(self._join, slot, entry, keep_data, check))
             except (OSError, CorruptDataError, BookieStartError) as error:
                 raise RefusedError(f"{slot.path} stays offline: {error}") from error
             finally:
@@ -195,11 +196,20 @@ class DirectoryManager:
         if keep_data and not force:
             await slot.start(join.check_same_disks, settings, number, self._fs)
 
-    async def _join(self, slot: DirectorySlot, entry: DirectoryEntry, keep_data: bool) -> None:
+    async def _join(
+        self,
+        slot: DirectorySlot,
+        entry: DirectoryEntry,
+        keep_data: bool,
+        check: Callable[[], Awaitable[None]],
+    ) -> None:
         await self._flush()  # retains the records from before the failure, and no replay applies them
         storage, thread, directory = self._storage, slot.storage.thread, None
         try:
-            await slot.start(self._prepare_files, slot, keep_data)
+            await slot.start(self._lock_disks, slot)
+            await check()  # again, because a disk may have been detached before it was pinned
+            if not keep_data:
+                await slot.start(self._mark_unchecked, slot)
             directory = await run_in(thread, storage.open_directory, slot.number, on_cancel=Cancel.ABANDON)
             await self._fill(slot, directory, entry, keep_data)
             await self._directories.join(
@@ -215,12 +225,14 @@ class DirectoryManager:
             raise
         log.warning("%s is online again, and its entries are being restored", directory.directory.parent)
 
-    def _prepare_files(self, slot: DirectorySlot, keep_data: bool) -> None:
-        currents = current_directories(slot.paths)
+    def _lock_disks(self, slot: DirectorySlot) -> None:
+        current_directories(slot.paths)
         joined = self._directories.record.with_entry(slot.number, DirectoryEntry())
         check_separate_disks(without_offline(self._settings, joined))
         slot.lock_disks()
-        for current in () if keep_data else currents:
+
+    def _mark_unchecked(self, slot: DirectorySlot) -> None:
+        for current in slot.currents:
             write_file(self._fs, current / UNCHECKED, b"", sync=True)
             self._fs.fsync_dir(current.parent)
 

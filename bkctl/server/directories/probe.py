@@ -10,7 +10,6 @@ from bkctl.config.bookie import BookieSettings
 from bkctl.formats.directory_label import Positions, Role
 from bkctl.formats.small_files import SMALL_FILE_BYTES_MAX
 from bkctl.storage.fs import NO_SPACE, Fs, open_file
-from bkctl.storage.pinned import DirectoryReplacedError
 
 # An operator can correct these without losing data, and most would affect all directories alike.
 _NOT_THE_DISK = NO_SPACE | {errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.EACCES, errno.EPERM}
@@ -69,8 +68,6 @@ def probe(fs: Fs, path: str) -> OSError | None:
 
 def describe(path: str, error: OSError) -> str:
     """Return why a directory failed its probe."""
-    if isinstance(error, DirectoryReplacedError):
-        return f"{path} was unmounted or replaced"
     if isinstance(error, FileNotFoundError):
         return f"{path} is missing or empty"
     return f"{path} is unusable: {error.strerror or error}"

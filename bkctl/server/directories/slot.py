@@ -118,7 +118,7 @@ class DirectorySlot:
         self._probe: asyncio.Future[str | None] | None = None
         if not self.in_service:  # the startup learns of a corrupt index only after it has locked the disk
             disks.monitor.ignore(self.paths)
-            disks.locks.release(self.currents[0])
+            self.unlock_disks()
         self._update_storage()
 
     @property
@@ -247,7 +247,7 @@ class DirectorySlot:
         self.mounts = tuple(map(mount_point, self.paths))
 
     def lock_disks(self) -> None:
-        """Lock the joining disks, and note their identity. Blocks. Raises BookieStartError, OSError."""
+        """Lock and pin the joining disks. Blocks. Raises BookieStartError, OSError."""
         self._disks.locks.acquire(self.currents[0])
         self._disks.monitor.expect(self.paths)
         self.find_mounts()
@@ -255,6 +255,7 @@ class DirectorySlot:
     def unlock_disks(self) -> None:
         """Undo `lock_disks`. Blocks."""
         self._disks.locks.release(self.currents[0])
+        self._disks.monitor.release(self.paths)
 
     def _close_files(self, old: DirectoryStorage) -> None:
         self._disks.threads.release(self.number)
@@ -318,10 +319,13 @@ class DirectorySlot:
     def _test_disks(self) -> str | None:
         for path in self.paths:
             if (error := probe(self._disks.fs, path)) is not None:
-                return describe(path, error)
-            if self._disks.monitor.is_gone(path):
-                return f"{path} was unmounted or replaced"
-        return None
+                return self.describe_detachment() or describe(path, error)
+        return self.describe_detachment()
+
+    def describe_detachment(self) -> str | None:
+        """Return why a path no longer leads to its pinned directory, or None if all do. Blocks."""
+        losses = ((path, self._disks.monitor.loss_of(path)) for path in self.paths)
+        return next((f"{path} {loss.summary}" for path, loss in losses if loss is not None), None)
 
     @property
     def blocked(self) -> bool:

@@ -24,6 +24,7 @@ from bkctl.server.directories.probe import (
 )
 from bkctl.server.directories.threads import TICK_S, DirectoryThreads
 from bkctl.server.directories.verdict import Observation, Verdict, judge
+from bkctl.server.disk_monitor import DiskMonitor
 from bkctl.server.identity import CookieValidation, is_bare, is_stamped
 from bkctl.server.mounts import describe_unmounted
 from bkctl.storage.directory_label import read_label
@@ -128,10 +129,12 @@ def plan_start(
     return StartPlan(observed, published, replace(verdict, stale=stale), record)
 
 
-def confirm_plan(settings: BookieSettings, fs: Fs, plan: StartPlan, validation: CookieValidation) -> None:
+def confirm_plan(
+    settings: BookieSettings, fs: Fs, plan: StartPlan, validation: CookieValidation, monitor: DiskMonitor
+) -> None:
     """Check that the bookie may start, and that no disk has changed since `plan_start`. Blocks.
 
-    Call it after the disk monitor has recorded the mounts, so that no remount falls between the two checks.
+    The monitor has pinned the directories in `fs`, so this checks the disks that the bookie will use.
     Raises BookieStartError.
     """
     if plan.verdict.refusal:
@@ -145,7 +148,8 @@ def confirm_plan(settings: BookieSettings, fs: Fs, plan: StartPlan, validation: 
         now = _observe(settings, fs, plan.record, before.path, before.positions)
         if now.failure and not now.empty:
             raise BookieStartError(f"{now.failure}; check the disk and its mount")
-        if now != replace(before, contents={}) or (now.empty and now.current not in validation.empty):
+        has_changed = now != replace(before, contents={}) or monitor.loss_of(before.path) is not None
+        if has_changed or (now.empty and now.current not in validation.empty):
             raise BookieStartError(
                 f"the disk of {before.path} has failed or was replaced during startup: check the mounts, and"
                 " start the bookie again"

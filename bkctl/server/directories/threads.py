@@ -61,6 +61,15 @@ class DirectoryThreads:
         """Run a call that accesses `path`, and block. Raises OSError once its directory is abandoned."""
         return _run(self._find(Path(path)), call, *arguments)
 
+    def inspect(self, current: Path, call: Callable[[Path], _Result]) -> _Result:
+        """Run a call that accesses a `current` directory without `fs`, and give it the path to use."""
+
+        def locate_and_call() -> _Result:
+            with self._fs.locate(current) as located:
+                return call(located)
+
+        return self.run(current, locate_and_call)
+
     def start(self, path: str, call: Callable[..., _Result], *arguments: object) -> asyncio.Future[_Result]:
         """Start such a call from the event loop. The caller need not wait for it."""
         disk = self._find(Path(path))
@@ -124,7 +133,7 @@ class DirectoryThreads:
 
 
 class _DelegatingFs:
-    """Implements the methods of `Fs` whose first argument is a path or a descriptor.
+    """Implements the methods of `Fs` whose first argument is a path or a descriptor, except `locate`.
 
     It has its own descriptors, because `release` may close a file that a caller still refers to.
     """

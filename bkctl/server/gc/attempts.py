@@ -24,7 +24,6 @@ class Attempts:
 
     Args:
         shared_fs: Does not wait for a directory that is offline.
-        check_directories: Raises OSError if a directory was replaced, so that nothing may be written.
         on_temporary_failure: Is called if a step should be retried soon.
 
     Attributes:
@@ -38,7 +37,6 @@ class Attempts:
         settings: BookieSettings,
         storage: LedgerStorage,
         shared_fs: Fs,
-        check_directories: Callable[[], None],
         on_temporary_failure: Callable[[], None],
     ) -> None:
         self.errors: dict[tuple[str, str], str] = {}
@@ -46,7 +44,6 @@ class Attempts:
         self._settings = settings
         self._storage = storage
         self._shared_fs = shared_fs
-        self._check_directories = check_directories
         self._on_temporary_failure = on_temporary_failure
 
     def error_of(self, subject: str) -> str:
@@ -88,8 +85,7 @@ class Attempts:
         files = self._files()
 
         def replenish() -> None:
-            with suppress(OSError):  # nothing may be written to a directory that was replaced
-                self._check_directories()
+            with suppress(OSError):
                 files.replenish()
 
         if not self.errors:

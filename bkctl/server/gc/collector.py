@@ -112,7 +112,7 @@ class GarbageCollector:
             LedgerDeletion(self.policy, bookie, garbage, checkpointer, counters, self._note_deleted),
             checkpointer,
             labels,
-            Attempts(settings, bookie.storage, shared_fs, checkpointer.check_directories, self._retry_soon),
+            Attempts(settings, bookie.storage, shared_fs, self._retry_soon),
             counters,
             ClientLoad(bookie.statistics),
             paused={kind: set() for kind in CompactionType},

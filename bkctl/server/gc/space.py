@@ -13,6 +13,7 @@ from bkctl.server.gc.outlook import Outlook
 from bkctl.server.gc.pressure import Disk, file_systems
 from bkctl.server.gc.survey import Survey
 from bkctl.server.own_files import measure_files
+from bkctl.storage.fs import Fs
 from bkctl.storage.index import ENTRY_LOG_METADATA_NAME, LEDGERS_NAME, LOCATIONS_NAME
 
 _UNFINISHED = ".compacting"
@@ -48,8 +49,13 @@ class DirectorySpace:
     outlook: Outlook
 
 
-def measure(current: Path, index_current: Path, in_journals: Mapping[int, int]) -> FileBytes:
+def measure(fs: Fs, current: Path, index_current: Path, in_journals: Mapping[int, int]) -> FileBytes:
     """Measure a directory. `in_journals` is `JournalLogs.entry_bytes`. Blocks, and skips unreadable files."""
+    with fs.locate(current) as located, fs.locate(index_current) as located_index:
+        return _measure(located, located_index, in_journals)
+
+
+def _measure(current: Path, index_current: Path, in_journals: Mapping[int, int]) -> FileBytes:
     linked = {file_name(log_id) for log_id in in_journals}
     sizes: dict[str, int] = {}
     with suppress(OSError):

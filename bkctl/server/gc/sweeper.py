@@ -32,7 +32,6 @@ from bkctl.storage.checkpoint import Checkpointer, VolumeLabels
 from bkctl.storage.gc.directory import DirectoryCollector
 from bkctl.storage.gc.log_usage import LogUsage
 from bkctl.storage.gc.steps import Steps
-from bkctl.storage.pools import Cancel, run_in
 
 log = logging.getLogger(__name__)
 
@@ -171,7 +170,7 @@ class Sweeper:
                     self.deletion_s, self._deletions = now_s(), storage.deletions
                 await self._refresh()
                 self.phase = GcPhase.DELETING_LOGS
-                for log_id in await thread.call(self._dead_logs):
+                for log_id in await thread.call(self._collector.dead_logs):
                     await self._delete(log_id)
                 open_logs = await thread.call(storage.open_ledger_bytes, storage.thread)
                 moved, target_bytes = self._shared.ledgers.moved, self._target_bytes()
@@ -186,10 +185,7 @@ class Sweeper:
             self._shared.attempts.errors.pop((self._subject, _CLEARANCE), None)
 
     async def _refresh(self) -> None:
-        shared, thread, storage = self._shared, self._thread, self._collector.storage
-        await run_in(
-            shared.bookie.storage.shared_pool, shared.checkpointer.check_directories, on_cancel=Cancel.ABANDON
-        )
+        thread, storage = self._thread, self._collector.storage
         ending = await self._end_journal_logs()
         closed = await thread.call(partial(storage.closed_log_ids, ending=ending), storage.thread)
         if closed is None:  # the next checkpoint completes the index
@@ -219,11 +215,6 @@ class Sweeper:
     async def _commit_changes(self) -> None:
         if self._collector.separate_index:
             await self._shared.labels.commit_changes()
-
-    def _dead_logs(self) -> list[int]:
-        # Check again, because the refresh may have been slow, and on another disk every log would look dead.
-        self._shared.checkpointer.check_directories()
-        return self._collector.dead_logs()
 
     async def _delete(self, log_id: int) -> None:
         shared = self._shared

@@ -4,7 +4,6 @@ The files are not synced, because a lost, corrupt or outdated one only shifts th
 periods longer. See `formats.gc_schedule` and `formats.grace_periods`.
 """
 
-from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 
@@ -18,15 +17,11 @@ from bkctl.storage.fs import Fs, read_file, write_file
 
 
 class TimeFiles:
-    """Reads and writes the files on the directory's GC thread, as far as the disk allows it.
+    """Reads and writes the files on the directory's GC thread, as far as the disk allows it."""
 
-    `check_directories` raises OSError if a directory was replaced, so that nothing may be written.
-    """
-
-    def __init__(self, fs: Fs, current: Path, check_directories: Callable[[], None]) -> None:
+    def __init__(self, fs: Fs, current: Path) -> None:
         self._fs = fs
         self._current = current
-        self._check_directories = check_directories
         self._periods = grace_periods.encode(b"", b"")
 
     def load_schedule(self) -> ScheduleTimes | None:
@@ -57,7 +52,6 @@ class TimeFiles:
 
     def _write(self, name: str, data: bytes) -> bool:
         with suppress(OSError):
-            self._check_directories()
             write_file(self._fs, self._current / name, data, sync=False)
             return True
         return False

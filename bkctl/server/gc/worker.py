@@ -108,7 +108,7 @@ class DirectoryWorker:
         self._rounds = Job(shared.spawn, self._run_round)
         self._measurements = Job(shared.spawn, self._measure)
         self._number = number
-        self._times = TimeFiles(fs, collector.directory, shared.checkpointer.check_directories)
+        self._times = TimeFiles(fs, collector.directory)
         self._grace_stores = Job(shared.spawn, self._store_grace_periods)
         self._measure_again_s = now_s()
         self._agenda = Agenda(shared.policy)
@@ -254,7 +254,7 @@ class DirectoryWorker:
 
     async def _measure(self) -> None:
         with suppress(CompactionStoppedError):
-            measure = partial(space.measure, self.collector.directory, self._index_current)
+            measure = partial(space.measure, self._fs, self.collector.directory, self._index_current)
             self._files = await self.thread.call(lambda: measure(self._in_journals))
             self._flushed_at_measurement = self._flushed_bytes
         logs = self.sweeper.survey.closed.count if self.sweeper.survey else 0

@@ -9,7 +9,6 @@ shutdown exactly if journalWriteData is false.
 """
 
 import contextlib
-import os
 from collections.abc import Sequence
 from pathlib import Path
 
@@ -39,9 +38,9 @@ def clear_dirty(currents: Sequence[Path], fs: Fs) -> None:
             fs.fsync_dir(current)
 
 
-def is_dirty(currents: Sequence[Path]) -> bool:
+def is_dirty(currents: Sequence[Path], fs: Fs) -> bool:
     """Return whether the last run ended without a clean shutdown."""
-    return any(os.path.exists(current / NAME) for current in currents)
+    return any(fs.exists(current / NAME) for current in currents)
 
 
 def may_have_lost_unsynced(settings: BookieSettings, fs: Fs, currents: Sequence[Path]) -> bool:

@@ -495,7 +495,6 @@ class DirectoryScrubber:
                 log.info("%s cannot be written: %s", self._path, error)
 
     def _write(self, data: bytes) -> None:
-        self._environment.check_directory(self._storage.directory)
         write_atomically(self._environment.fs, self._path, data)
 
 

@@ -39,7 +39,6 @@ class ScrubEnvironment:
         hours: When periodic passes may read.
         repair_bytes_per_s: The rate of repairs, and of the scan of a log in which corruption was reported.
         flush: Makes all earlier changes durable in the entry logs and indexes.
-        check_directory: Raises OSError if this `current` directory or its index was replaced. It blocks.
         suspect_disk: Is called after an I/O error, so that the bookie checks whether a whole disk has failed.
         scan_bytes_max: The memory for the two windows of a scan.
     """
@@ -55,7 +54,6 @@ class ScrubEnvironment:
     repair_bytes_per_s: int
     repair_limiter: RateLimiter
     flush: Callable[[], Awaitable[None]]
-    check_directory: Callable[[Path], None]
     suspect_disk: Callable[[], None] = lambda: None
     scan_bytes_max: int = SCAN_BYTES_MAX
     now_ms: Callable[[], int] = now_ms

@@ -140,10 +140,6 @@ class EntryRepair:
         unreadable = storage.corruption.unreadable_ledgers
         examined = {key for key in keys if unpack_ledger_key(key) not in unreadable}
         self._forget(examined.difference(fault.key for fault in faults))
-        if faults:
-            await self._environment.in_thread(
-                self._storage, self._environment.check_directory, self._storage.directory
-            )
         for ledger_id, group in groupby(sorted(faults), lambda fault: unpack_ledger_key(fault.key)):
             suspects = list(group)
             ledger = await self._read_ledger(ledger_id)

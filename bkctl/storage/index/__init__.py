@@ -1,7 +1,8 @@
 """The RocksDB indexes of a bookie: `locations`, `ledgers` and the entry log metadata cache.
 
 Every method may block, and several threads may share one object. A bookie opens its indexes as
-`isolated`, so that no method waits for a disk while it holds the GIL; see `storage.rocksdb`.
+`isolated`, so that no method waits for a disk while it holds the GIL; see `storage.rocksdb`. It also
+passes the `locate` of its file system, so that the indexes stay in its pinned directories.
 
 Source: upstream EntryLocationIndex, LedgerMetadataIndex.
 """
@@ -9,7 +10,7 @@ Source: upstream EntryLocationIndex, LedgerMetadataIndex.
 import shutil
 from collections import deque
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, contextmanager, nullcontext, suppress
 from itertools import chain, islice
 from operator import itemgetter
 from pathlib import Path
@@ -36,6 +37,7 @@ from bkctl.storage.index.database import (
 )
 from bkctl.storage.index.keys import KEY, NOT_INDEXED, RECORD, Keys, entry_keys
 from bkctl.storage.index.sequence import check_synced
+from bkctl.storage.pinned import Locate
 
 if TYPE_CHECKING:
     from bkctl.storage.rocksdb.engine import Engine, Operation
@@ -71,9 +73,10 @@ def _nothing() -> None:
 class _Index:
     """An open database, whose errors name its path."""
 
-    def __init__(self, path: Path, database: "Engine") -> None:
+    def __init__(self, path: Path, database: "Engine", locate: Locate = nullcontext) -> None:
         self._path = path
         self._database = database
+        self._locate_file = locate
 
     def records(self, first: bytes = b"", end: bytes | None = None) -> Iterator[list[tuple[bytes, bytes]]]:
         """Yield the (key, value) pairs from `first` up to but excluding `end`, in ascending batches.
@@ -90,16 +93,20 @@ class _Index:
 class LocationsIndex(_Index):
     """Maps 16-byte entry keys to the locations of entries."""
 
-    def __init__(self, path: Path, database: "Engine") -> None:
-        super().__init__(path, database)
+    def __init__(self, path: Path, database: "Engine", locate: Locate = nullcontext) -> None:
+        super().__init__(path, database, locate)
         self._deleted = 0  # ledgers deleted since the last explicit memtable flush
         self.estimated_count = 0  # at the last `open`, `sync` or `compact`, which purges deleted entries
         self.has_garbage = False  # whether locations were deleted or moved since a compaction began
 
     @classmethod
-    def open(cls, path: Path, block_cache: BlockCache, *, isolated: bool = False) -> "LocationsIndex":
+    def open(
+        cls, path: Path, block_cache: BlockCache, *, isolated: bool = False, locate: Locate = nullcontext
+    ) -> "LocationsIndex":
         """Open the index. Raises BookieStartError if it is locked, corrupt or unreadable."""
-        index = cls(path, open_with_read_only_fallback(path, block_cache, isolated=isolated))
+        index = cls(
+            path, open_with_read_only_fallback(path, block_cache, isolated=isolated, locate=locate), locate
+        )
         with suppress(OSError, CorruptDataError), translate_errors(path):  # the first use reports it
             index.estimated_count = index._database.estimate_keys()
             index.has_garbage = index._database.has_range_deletions()
@@ -175,7 +182,7 @@ class LocationsIndex(_Index):
         """Make all changes durable. Raises OSError, after which none may be treated as durable."""
         with translate_errors(self._path):
             self.estimated_count = self._database.estimate_keys()
-            sync_database(self._path, self._database)
+            sync_database(self._path, self._database, self._locate_file)
 
     def last_entry_id(self, ledger_id: int) -> int:
         """Return the ledger's highest entry id, or -1 if it has none. Raises OSError, CorruptDataError."""
@@ -242,14 +249,14 @@ class LocationsIndex(_Index):
 class LedgersIndex(_Index):
     """Stores each ledger's master key, fence, explicit LAC and limbo flag. A bookie loads it at startup."""
 
-    def __init__(self, path: Path, database: "Engine") -> None:
-        super().__init__(path, database)
+    def __init__(self, path: Path, database: "Engine", locate: Locate = nullcontext) -> None:
+        super().__init__(path, database, locate)
         self._rebuilt: set[int] = set()  # ledgers with a 16-byte key; see formats.index
 
     @classmethod
-    def open(cls, path: Path, *, isolated: bool = False) -> "LedgersIndex":
+    def open(cls, path: Path, *, isolated: bool = False, locate: Locate = nullcontext) -> "LedgersIndex":
         """Open the index. Raises BookieStartError if it is locked, corrupt or unreadable."""
-        return cls(path, open_with_read_only_fallback(path, None, isolated=isolated))
+        return cls(path, open_with_read_only_fallback(path, None, isolated=isolated, locate=locate), locate)
 
     def load(self) -> dict[int, fmt.LedgerData]:
         """Return the state of every ledger, omitting reserved negative ids.
@@ -318,7 +325,7 @@ class LedgersIndex(_Index):
     def sync(self) -> None:
         """Make all changes durable. Raises OSError, after which none may be treated as durable."""
         with translate_errors(self._path):
-            sync_database(self._path, self._database)
+            sync_database(self._path, self._database, self._locate_file)
 
     def compact(self) -> None:
         """Purge deleted ledgers. Writes continue meanwhile. Raises OSError."""
@@ -342,13 +349,16 @@ class EntryLogMetadataIndex(_Index):
     """Caches the ledgers of each entry log in upstream's optional `metadata-cache`. It can be rebuilt."""
 
     @classmethod
-    def open(cls, path: Path, owner: Path | None = None) -> "EntryLogMetadataIndex":
+    def open(
+        cls, path: Path, owner: Path | None = None, locate: Locate = nullcontext
+    ) -> "EntryLogMetadataIndex":
         """Open the cache, recreating it if that fails. Raises BookieStartError if it cannot be created."""
         try:
-            return cls(path, open_database(path, None, "write", owner))
+            return cls(path, open_database(path, None, "write", owner, locate))
         except BookieStartError:
-            shutil.rmtree(path, ignore_errors=True)
-            return cls(path, open_database(path, None, "write", owner))
+            with locate(path) as located:
+                shutil.rmtree(located, ignore_errors=True)
+            return cls(path, open_database(path, None, "write", owner, locate))
 
     def get(self, log_id: int) -> EntryLogMetadata | None:
         """Return a log's record, or None if it is missing or corrupt. Raises OSError.
@@ -393,16 +403,20 @@ def _parts(ledger_ids: Iterable[int]) -> Iterator[list[int]]:
         yield part
 
 
-def open_indexes(index_current: Path, block_cache: BlockCache) -> tuple[LedgersIndex, LocationsIndex]:
+def open_indexes(
+    index_current: Path, block_cache: BlockCache, locate: Locate = nullcontext
+) -> tuple[LedgersIndex, LocationsIndex]:
     """Open both databases of one index directory, creating them if they are missing.
 
     Raises BookieStartError if one is locked by another process, corrupt or unreadable.
     """
     with advising_rebuild(index_current / LEDGERS_NAME):
-        ledgers = LedgersIndex.open(index_current / LEDGERS_NAME, isolated=True)
+        ledgers = LedgersIndex.open(index_current / LEDGERS_NAME, isolated=True, locate=locate)
     try:
         with advising_rebuild(index_current / LOCATIONS_NAME):
-            return ledgers, LocationsIndex.open(index_current / LOCATIONS_NAME, block_cache, isolated=True)
+            return ledgers, LocationsIndex.open(
+                index_current / LOCATIONS_NAME, block_cache, isolated=True, locate=locate
+            )
     except BaseException:
         ledgers.close()
         raise
@@ -448,11 +462,12 @@ def check_offline(index: Path) -> None:
             deque(LedgersIndex(index, database).records(), maxlen=0)
 
 
-def open_log_metadata(current: Path, index_current: Path) -> EntryLogMetadataIndex:
-    """Open a ledger directory's entry log metadata cache. Raises OSError if its disk was unmounted.
+def open_log_metadata(
+    current: Path, index_current: Path, locate: Locate = nullcontext
+) -> EntryLogMetadataIndex:
+    """Open a ledger directory's entry log metadata cache. Raises as `EntryLogMetadataIndex.open`.
 
     The cache uses the running process of the directory's index. A new process would first have to close the
     descriptors that it inherits, and could hang on those of another directory.
     """
-    (current / "VERSION").stat()  # fails if the disk was unmounted, so that nothing is created below it
-    return EntryLogMetadataIndex.open(current / ENTRY_LOG_METADATA_NAME, index_current)
+    return EntryLogMetadataIndex.open(current / ENTRY_LOG_METADATA_NAME, index_current, locate)

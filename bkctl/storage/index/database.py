@@ -12,7 +12,7 @@ import re
 import tempfile
 import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple, TypeVar, cast
 
@@ -20,6 +20,7 @@ from bkctl.errors import BookieStartError, CorruptDataError
 from bkctl.runtime.file_locks import lock_holder
 from bkctl.storage.fs import NO_SPACE, flush_drive
 from bkctl.storage.index.sequence import check_synced, record_synced
+from bkctl.storage.pinned import Locate
 from bkctl.storage.rocksdb import MEMTABLE_BYTES_MAX, MEMTABLES_MAX
 from bkctl.storage.rocksdb.process import RemoteEngine
 
@@ -58,24 +59,28 @@ def divide_index_memory(size_bytes: int) -> BlockCache:
     return BlockCache(size_bytes - MEMTABLES_MAX * memtable_bytes, memtable_bytes)
 
 
-def _new_engine(path: Path, cache: BlockCache | None, mode: Mode, owner: Path | None) -> Engine:
+def _new_engine(
+    path: Path, cache: BlockCache | None, mode: Mode, owner: Path | None, locate: Locate = nullcontext
+) -> Engine:
     arguments = (str(path), cache.size_bytes if cache else None, mode)
     memtable_bytes = cache.memtable_bytes if cache else MEMTABLE_BYTES_MAX
     if owner is not None:
-        return cast("Engine", RemoteEngine(*arguments, memtable_bytes, owner))
+        return cast("Engine", RemoteEngine(*arguments, memtable_bytes, owner, locate))
     from bkctl.storage.rocksdb import engine  # a bookie does not load RocksDB
 
     return engine.Engine(*arguments, memtable_bytes)
 
 
-def open_database(path: Path, cache: BlockCache | None, mode: Mode, owner: Path | None) -> Engine:
+def open_database(
+    path: Path, cache: BlockCache | None, mode: Mode, owner: Path | None, locate: Locate = nullcontext
+) -> Engine:
     """Open a database, which has a `cache` if it is a `locations` index.
 
-    It runs in the index process of the directory `owner`, or in this process if that is None.
-    Raises BookieStartError if it is locked, corrupt or unreadable.
+    It runs in the index process of the directory `owner`, which finds it with `locate`, or in this process
+    if `owner` is None. Raises BookieStartError if it is locked, corrupt or unreadable.
     """
     try:
-        return _new_engine(path, cache, mode, owner)
+        return _new_engine(path, cache, mode, owner, locate)
     except Exception as exc:  # rocksdict raises no narrower class
         reason = _describe_lock(path, exc) if _LOCKED in str(exc) else exc
         raise BookieStartError(f"cannot open the index {path}: {reason}") from _os_error(exc, path)
@@ -103,19 +108,24 @@ def close_database(path: Path, database: Engine) -> None:
         log.warning("index %s: %s", path, _message(exc, path))
 
 
-def sync_database(path: Path, database: Engine) -> None:
+def sync_database(path: Path, database: Engine, locate: Locate) -> None:
     """Make all earlier changes durable, and record their sequence number."""
     sequence = database.sequence  # read first, because the sync may miss later changes
     database.sync()
-    flush_drive(path)  # RocksDB is built without F_FULLFSYNC
-    record_synced(path, sequence)
+    with locate(path) as located:
+        flush_drive(located)  # RocksDB is built without F_FULLFSYNC
+        record_synced(located, sequence)
 
 
-def open_with_read_only_fallback(path: Path, cache: BlockCache | None, *, isolated: bool) -> Engine:
+def open_with_read_only_fallback(
+    path: Path, cache: BlockCache | None, *, isolated: bool, locate: Locate
+) -> Engine:
     """Open a database. If the disk is full, it is read-only until a write finds enough space."""
-    database = open_database(path, cache, "write if there is space", path.parent if isolated else None)
+    database = open_database(
+        path, cache, "write if there is space", path.parent if isolated else None, locate
+    )
     try:
-        check_synced(path, database.sequence)
+        check_synced(path, database.sequence, locate)
         with translate_errors(path):
             read_only = database.is_read_only()
     except BaseException:

@@ -10,10 +10,11 @@ high.
 """
 
 import os
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from pathlib import Path
 
 from bkctl.errors import BookieStartError
+from bkctl.storage.pinned import Locate
 
 _NAME = "bkctl-synced"  # RocksDB ignores files that it does not know
 _DIGITS = 20  # of a 64-bit number
@@ -29,10 +30,11 @@ def record_synced(index: Path, sequence: int) -> None:
             os.close(fd)
 
 
-def check_synced(index: Path, sequence: int) -> None:
+def check_synced(index: Path, sequence: int, locate: Locate = nullcontext) -> None:
     """Raise BookieStartError if the index ends at `sequence` although later changes were synced."""
     try:
-        noted = int((index / _NAME).read_bytes())
+        with locate(index / _NAME) as located:
+            noted = int(located.read_bytes())
     except (OSError, ValueError):
         return  # a new index, an index from Apache BookKeeper, or a file truncated by a crash
     if sequence < noted:

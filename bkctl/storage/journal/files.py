@@ -299,12 +299,10 @@ def write_last_mark(
     journal_index: int,
     journal_count: int,
     mark: LogMark,
-    before_create: Callable[[], None] = lambda: None,
 ) -> None:
     """Durably write `mark` to the given ledger directories, skipping those that fail.
 
-    Nothing is written if the stored mark is equal or higher. `before_create` is called before a missing
-    lastMark file is created, and must raise OSError if the file is missing because its disk was unmounted.
+    Nothing is written if the stored mark is equal or higher.
 
     Raises:
         OSError: Every directory failed, so the journal files must be kept.
@@ -315,11 +313,7 @@ def write_last_mark(
     for ledger_dir in ledger_dirs:
         path = Path(ledger_dir, small_files.last_mark_name(journal_index, journal_count))
         try:
-            try:
-                write_file(fs, path, data, sync=True, create=False)
-            except FileNotFoundError:
-                before_create()
-                write_file(fs, path, data, sync=True)
+            write_file(fs, path, data, sync=True)
         except OSError as error:
             log.warning("%s was not written: %s", path, error)
             errors.append(error)

@@ -5,8 +5,8 @@ iterator to cached blocks. Within a bookie, one hung disk would therefore stop e
 databases run in an index process instead, for which the bookie's threads wait without the GIL. This also
 gives each disk its own RocksDB threads for flushes and compactions.
 
-An index process imports only `worker`, `messages` and `engine`. They must not import the rest of bkctl, so
-that it stays small and starts quickly.
+An index process imports only `worker`, `messages`, `descriptors` and `engine`. They must not import the rest
+of bkctl, so that it stays small and starts quickly.
 """
 
 MEMTABLES_MAX = 4  # of a `locations` index, including those that wait for their flush

@@ -7,13 +7,14 @@ Invariants:
    systemd sends them to all processes, and the last checkpoint still needs the indexes.
 3. An index process that dies is replaced, and the call is repeated, which is safe for every method. Completed
    writes are in RocksDB's write-ahead log, and a database that lacks one of them is not used again.
+4. An index process reaches a database only through a descriptor that it has received from the bookie.
 """
 
-import errno
 import itertools
 import logging
 import os
 import signal
+import socket
 import subprocess
 import sys
 import threading
@@ -26,6 +27,8 @@ from pathlib import Path
 from queue import SimpleQueue
 from typing import Any
 
+from bkctl.storage.pinned import Locate
+from bkctl.storage.rocksdb.descriptors import LOOKUP_ONLY, send_descriptor
 from bkctl.storage.rocksdb.messages import receive, send
 
 log = logging.getLogger(__name__)
@@ -34,7 +37,7 @@ _CONNECTIONS = 8  # calls in flight; a connection is a pipe for requests and one
 _BLOCKED = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT, signal.SIGUSR1, signal.SIGUSR2)
 _PROGRAM = (  # the first argument is the directory, for `ps`
     "import sys; sys.path += sys.argv[2:4]; from bkctl.storage.rocksdb.worker import main;"
-    " main([*map(int, sys.argv[4:])])"
+    " main(*map(int, sys.argv[4:]))"
 )
 # By default, glibc keeps the freed blocks of memtables, separately for each thread; see mallopt(3).
 _MALLOC = {"MALLOC_ARENA_MAX": "1", "MALLOC_MMAP_THRESHOLD_": "524288", "MALLOC_TRIM_THRESHOLD_": "1048576"}
@@ -52,7 +55,10 @@ class _Process:
 
     def __init__(self, directory: Path) -> None:
         with ExitStack() as near, ExitStack() as far:
-            self._idle, passed = list[tuple[int, int]](), list[int]()
+            self._channel, far_channel = socket.socketpair()  # for descriptors
+            near.enter_context(self._channel)
+            self._idle, passed = list[tuple[int, int]](), [far.enter_context(far_channel).fileno()]
+            self._opening = threading.Lock()  # so that each database gets its own directory
             self._permits = SimpleQueue[None]()  # one per idle connection; faster than a semaphore
             for _ in range(_CONNECTIONS):
                 requests, responses = _pipe(far, near), _pipe(near, far)
@@ -66,6 +72,13 @@ class _Process:
             relay = partial(_log_lines, directory, self.child)
             threading.Thread(target=relay, name="index-log", daemon=True).start()
             weakref.finalize(self, near.pop_all().close).atexit = False
+
+    def open(self, number: int, directory_fd: int, arguments: tuple[object, ...]) -> int:
+        """Open a database in this directory, and return its sequence number. Raises as `call`."""
+        with self._opening:
+            with suppress(ConnectionError):  # the call reports that the process has exited
+                send_descriptor(self._channel, directory_fd)
+            return self.call(number, "open", arguments)[1]
 
     def call(self, number: int, method: str, arguments: tuple[object, ...]) -> tuple[Any, int]:
         """Return the result and the database's sequence number. Raises RuntimeError, _ExitedError."""
@@ -157,7 +170,7 @@ class _SharedProcess:
 
 
 _numbers = itertools.count()
-_shared = weakref.WeakValueDictionary[tuple[Path, int, int], _SharedProcess]()
+_shared = weakref.WeakValueDictionary[Path, _SharedProcess]()
 _shared_lock = threading.Lock()
 
 
@@ -168,27 +181,20 @@ def running_pids() -> list[int]:
     return [each.child.pid for each in processes if each is not None and each.child.returncode is None]
 
 
-def _identify(directory: Path) -> tuple[Path, int, int]:
-    """Return a key that distinguishes a directory from one that is later mounted at the same path."""
-    status = directory.stat()
-    return directory, status.st_dev, status.st_ino
-
-
 class RemoteEngine:
     """A proxy for an `Engine` in the index process of the directory `owner`. Thread-safe."""
 
     def __init__(
-        self, path: str, cache_bytes: int | None, mode: str, memtable_bytes: int, owner: Path
+        self, path: str, cache_bytes: int | None, mode: str, memtable_bytes: int, owner: Path, locate: Locate
     ) -> None:
         self._path = Path(path)
         self._arguments = (path, cache_bytes, mode, memtable_bytes)
         self._number = next(_numbers)
         self._lock = threading.Lock()  # for opening and closing
         self._sequence_lock = threading.Lock()
-        self._identity = _identify(self._path.parent)
-        key = _identify(owner)
+        self._locate = locate
         with _shared_lock:
-            self._shared = _shared.setdefault(key, _SharedProcess(owner))
+            self._shared = _shared.setdefault(owner, _SharedProcess(owner))
         self._process: _Process | None = None
         self.sequence = 0
         try:
@@ -202,7 +208,12 @@ class RemoteEngine:
 
     def _open(self) -> None:
         process = self._shared.acquire(self._number)
-        _, self.sequence = process.call(self._number, "open", (*self._arguments, self.sequence))
+        with self._locate(self._path.parent) as directory:
+            fd = os.open(directory, LOOKUP_ONLY)
+        try:
+            self.sequence = process.open(self._number, fd, (*self._arguments, self.sequence))
+        finally:
+            os.close(fd)
         self._process = process
 
     def _call(self, method: str, *arguments: object) -> Any:
@@ -226,28 +237,16 @@ class RemoteEngine:
         with self._lock:
             if self._process is not exited:
                 return
-            if _identify(self._path.parent) != self._identity:
-                raise OSError(errno.ESTALE, "the directory was replaced", str(self._path.parent))
             self._open()
         log.warning("index %s was opened again, because %s", self._path, reason)
 
     def close(self) -> None:
-        """Close the database, and stop the process if it has no other.
-
-        RocksDB flushes by path when it closes, which would divide a replaced directory's index between two
-        disks. Such a database therefore ends with its process, and its write-ahead log has the changes.
-        """
+        """Close the database, and stop the process if it has no other."""
         with self._lock:
             process, self._process = self._process, None
         try:
-            if process is not None and not self._is_replaced():
+            if process is not None:
                 with suppress(_ExitedError):
                     process.call(self._number, "close", ())
         finally:
             self._shared.release(self._number)
-
-    def _is_replaced(self) -> bool:
-        """Return whether the path leads to another directory. A missing one cannot receive any files."""
-        with suppress(OSError):
-            return _identify(self._path.parent) != self._identity
-        return False

@@ -8,7 +8,7 @@ import random
 import stat
 import time
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from copy import copy
 from functools import cache, lru_cache
 from itertools import count
@@ -18,7 +18,6 @@ from typing import Any
 from unittest.mock import patch
 
 from bkctl.storage.fs import Buffer, SyncFailedError
-from bkctl.storage.pinned import DirectoryReplacedError
 from tests.sim.disk import _DISK_BYTES, Loss, _File, _Table
 
 ROOT = "/simulated-"
@@ -274,7 +273,7 @@ def read_bytes(volume: Volume, path: str) -> bytes:
 
 
 class VolumeFs:
-    """The `Fs` of one process. Open files stay on their volume when it is unmounted.
+    """The `Fs` of one process. Open files and pinned directories stay on their volume when it is unmounted.
 
     `before_io` is called before every read and change, and may inject a fault.
     """
@@ -285,7 +284,7 @@ class VolumeFs:
         self._before_io = before_io
         self._open: dict[int, tuple[Volume, File, str]] = {}
         self._descriptors = count(1000)
-        self._pinned_devices: dict[str, int] = {}
+        self._pinned: dict[str, Volume] = {}
 
     def enter(self) -> None:
         """Begin a call. Raises KilledError if the process is dead, or dies now."""
@@ -296,7 +295,7 @@ class VolumeFs:
 
     def _find(self, path: Path) -> tuple[Volume, str]:
         self.enter()
-        volume = self._mounts.of(name := str(path))
+        volume = self._volume_of(name := str(path))
         volume.check(name)
         return volume, name
 
@@ -319,21 +318,25 @@ class VolumeFs:
         file.apply(offset, data)
         file.unsynced.append((offset, data))
 
-    def _check_pin(self, volume: Volume, directory: str) -> None:
-        if self._pinned_devices.get(directory, volume.device) != volume.device:
-            raise DirectoryReplacedError(errno.ENOENT, "it was unmounted or replaced", directory)
+    def _volume_of(self, name: str) -> Volume:
+        directory, current, _ = name.partition("/current")
+        return self._pinned.get(directory + current) or self._mounts.of(name)
 
     def pin(self, directory: Path) -> None:
-        name = str(directory)
-        self._pinned_devices[name] = _stat(self._mounts.of(name), name).st_dev
+        volume = self._mounts.of(name := str(directory))
+        _stat(volume, name)
+        self._pinned[name] = volume
 
     def unpin(self, directory: Path) -> None:
-        self._pinned_devices.pop(str(directory), None)
+        self._pinned.pop(str(directory), None)
+
+    def locate(self, path: Path) -> AbstractContextManager[Path]:
+        """Return the path unchanged. The simulated calls that receive it only measure the directory."""
+        return nullcontext(path)
 
     def open(self, path: Path, flags: int) -> int:
         volume, name = self._find(path)
         if flags & (os.O_WRONLY | os.O_RDWR):
-            self._check_pin(volume, _parent(name))
             volume.change("open", name)
         if name not in volume.files:
             if not flags & os.O_CREAT or _parent(name) not in volume.directories:
@@ -408,12 +411,11 @@ class VolumeFs:
 
     def fsync_dir(self, path: Path) -> None:
         volume, name = self._existing(path)
-        self._check_pin(volume, name)
         volume.change("sync", name)
         volume.sync_names()
 
     def exists(self, path: Path) -> bool:
-        volume = self._mounts.of(name := str(path))
+        volume = self._volume_of(name := str(path))
         return volume.failure is not Failure.DEAD and volume.has(
             name
         )  # as os.path.exists, which never raises
@@ -429,7 +431,6 @@ class VolumeFs:
 
     def rename(self, old: Path, new: Path) -> None:
         volume, name = self._existing(old)
-        self._check_pin(volume, _parent(name))
         volume.change("rename", name)
         volume.name({name: None, str(new): volume.files[name]})
 
@@ -437,13 +438,11 @@ class VolumeFs:
         volume, name = self._existing(old)
         if str(new) in volume.files:
             raise _error(errno.EEXIST, str(new))
-        self._check_pin(volume, _parent(name))
         volume.change("link", name)
         volume.name({str(new): volume.files[name]})
 
     def unlink(self, path: Path) -> None:
         volume, name = self._existing(path)
-        self._check_pin(volume, _parent(name))
         volume.change("unlink", name)
         volume.name({name: None})
 

@@ -20,9 +20,9 @@ from bkctl.formats.result_code import ResultCode
 from bkctl.metadata.drivers.memory import MemoryStore
 from bkctl.server import disk_checks
 from bkctl.server.disk_monitor import DiskMonitor
+from bkctl.server.environment import Environment
 from bkctl.server.lifecycle import BookieServer
 from bkctl.storage.fs import OsFs
-from bkctl.storage.index import open_log_metadata
 from tests.support.embedded_bookie import KEY, OWN_DISK, Wire, add, entry, fence, read, running_bookie
 from tests.support.polling import eventually_async
 from tests.support.small_disks import small_disks
@@ -524,8 +524,7 @@ async def test_the_only_directory_that_is_gone_makes_the_bookie_read_only(
         assert (await wire.ask(add(2, 1))).rc == EREADONLY
         assert (await wire.ask(add(2, 1, flags=6))).rc == EREADONLY
         assert (await wire.ask(read(2, 0))).entry == entry(2, 0)
-        with pytest.raises(OSError, match="ledgers is "):
-            await server.flush()
+        await server.flush()
         assert files_of(tmp_path / "ledgers") == before
         bring_back()
         await some_disk_checks(server)
@@ -615,9 +614,10 @@ async def test_a_journal_that_fails_while_the_bookie_stops_does_not_hold_it_up(t
 
 def test_no_metadata_cache_is_created_below_the_mount_point_of_an_unmounted_disk(tmp_path: Path) -> None:
     """The first collection may come later than that."""
-    with pytest.raises(FileNotFoundError):
-        open_log_metadata(tmp_path, tmp_path)
-    assert list(tmp_path.iterdir()) == []
-    (tmp_path / "VERSION").touch()
-    open_log_metadata(tmp_path, tmp_path).close()
-    assert (tmp_path / "metadata-cache").is_dir()
+    disk, fs = tmp_path / "disk", OsFs()
+    disk.mkdir()
+    fs.pin(disk)
+    _unmount(disk)
+    Environment(fs).open_log_metadata(disk, disk).close()
+    assert list(disk.iterdir()) == []
+    assert (tmp_path / "away/metadata-cache").is_dir()

@@ -66,7 +66,7 @@ async def test_a_full_directory_is_reported_and_so_is_its_recovery(tmp_path):
         full = False
 
         def usable_bytes(self, path):
-            return 0 if self.full and path.name == "ledgers" else self.total_bytes(path)
+            return 0 if self.full and path.parent.name == "ledgers" else self.total_bytes(path)
 
     async with running_bookie(tmp_path, fs=(fs := FillingFs())) as server:
         news = watch(server, "directory_")

@@ -87,12 +87,14 @@ def test_no_log_is_created_in_a_directory_that_has_replaced_the_writers(tmp_path
     """As a mount point does when its disk is unmounted in the middle of a flush."""
     place = tmp_path / "current"
     place.mkdir()
-    writer = EntryLogWriter(place, OsFs(), log_bytes_max=2048)
+    fs = OsFs()
+    fs.pin(place)
+    writer = EntryLogWriter(place, fs, log_bytes_max=2048)
     append(writer, records_of([1], 3))
     place.rename(tmp_path / "gone")
     place.mkdir()
-    with pytest.raises(FileNotFoundError):
-        append(writer, records_of([2], 100))
+    append(writer, records_of([2], 100))
+    assert len(log_ids(tmp_path / "gone", OsFs())) > 1
     assert list(place.iterdir()) == []
     writer.close()
 

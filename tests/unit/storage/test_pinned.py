@@ -1,18 +1,16 @@
-"""No change reaches the directory that replaces a pinned one, whenever the replacement happens."""
+"""No access reaches the directory that replaces a pinned one, whenever the replacement happens."""
 
 import os
 import sys
-from contextlib import suppress
 from itertools import count
 
 import pytest
 
-from bkctl.storage.fs import OsFs, write_atomically, write_file
-from bkctl.storage.pinned import DirectoryReplacedError
+from bkctl.storage.fs import OsFs, read_file, write_atomically, write_file
 
 CHANGES = {
     "create": lambda fs, current: write_file(fs, current / "new", b"changed", sync=False),
-    "overwrite": lambda fs, current: write_file(fs, current / "old", b"changed", sync=False, create=False),
+    "overwrite": lambda fs, current: write_file(fs, current / "old", b"changed", sync=False),
     "replace": lambda fs, current: write_atomically(fs, current / "old", b"changed"),
     "truncate": lambda fs, current: fs.close(fs.open(current / "old", os.O_RDWR | os.O_TRUNC)),
     "rename": lambda fs, current: fs.rename(current / "old", current / "new"),
@@ -44,6 +42,9 @@ class Disk:
     def visible_files(self):
         return {path.name: path.read_bytes() for path in self.current.iterdir()}
 
+    def pinned_files(self):
+        return {name: read_file(self.fs, self.current / name, 100) for name in self.fs.listdir(self.current)}
+
     def change_with_unmount(self, change, step):
         """Make a change, and unmount the disk before its system call with this number."""
         calls, profiler = count(), sys.getprofile()
@@ -54,8 +55,7 @@ class Disk:
 
         sys.setprofile(on_call)
         try:
-            with suppress(DirectoryReplacedError):
-                change(self.fs, self.current)
+            change(self.fs, self.current)
         finally:
             sys.setprofile(profiler)
 
@@ -68,21 +68,31 @@ def test_an_unmount_before_any_system_call_leaves_the_other_directory_unchanged(
         if disk.is_mounted:
             break
         assert disk.visible_files() == UNCHANGED, step
+        assert disk.pinned_files() != UNCHANGED, step
     assert step > 0
     assert disk.visible_files() != UNCHANGED
 
 
 @pytest.mark.parametrize("accept", [OsFs.pin, OsFs.unpin])
-def test_a_replacement_is_rejected_until_it_is_accepted(tmp_path, accept):
+def test_a_replacement_is_invisible_until_it_is_accepted(tmp_path, accept):
     disk = Disk(tmp_path)
     disk.unmount()
-    with pytest.raises(DirectoryReplacedError, match="unmounted or replaced"):
-        disk.fs.unlink(disk.current / "old")
-    with pytest.raises(DirectoryReplacedError):
-        disk.fs.fsync_dir(disk.current)
+    (disk.current / "old").write_bytes(b"other")
+    (disk.current / "index").mkdir()
+    (disk.current / "index/CURRENT").touch()
+    assert disk.pinned_files() == UNCHANGED
+    assert not disk.fs.exists(disk.current / "index/CURRENT")
     accept(disk.fs, disk.current)
-    disk.fs.unlink(disk.current / "old")
-    assert disk.visible_files() == {}
+    assert read_file(disk.fs, disk.current / "old", 100) == b"other"
+    assert disk.fs.exists(disk.current / "index/CURRENT")
+
+
+def test_an_unpinned_directory_stays_open_only_for_the_calls_in_progress(tmp_path):
+    disk = Disk(tmp_path)
+    with disk.fs.locate(disk.current) as located:
+        disk.fs.unpin(disk.current)
+        assert located.samefile(disk.current)
+    assert not os.path.lexists(located)
 
 
 def test_an_error_has_the_complete_paths(tmp_path):

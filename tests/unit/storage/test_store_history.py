@@ -67,14 +67,14 @@ def test_a_corrupt_file_refuses_the_start(tmp_path: Path, damage: slice) -> None
         StoreHistory(OsFs(), [tmp_path])
 
 
-def test_nothing_is_written_to_a_directory_that_was_replaced(tmp_path: Path) -> None:
-    def replaced() -> None:
-        raise OSError("another disk")
+def test_nothing_is_written_until_an_offline_directory_is_recorded(tmp_path: Path) -> None:
+    def unrecorded() -> None:
+        raise OSError("not recorded")
 
-    history = StoreHistory(OsFs(), [tmp_path], replaced)
-    with pytest.raises(OSError, match="another disk"):
+    history = StoreHistory(OsFs(), [tmp_path], unrecorded)
+    with pytest.raises(OSError, match="not recorded"):
         history.save_record(fmt.GenerationRecord(7, True, 1))
-    with pytest.raises(OSError, match="another disk"):
+    with pytest.raises(OSError, match="not recorded"):
         history.add_handed_off(ids(1))
     assert (list(tmp_path.iterdir()), history.was_handed_off(1)) == ([], False)
 

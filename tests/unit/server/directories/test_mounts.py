@@ -9,7 +9,6 @@ import pytest
 from bkctl.errors import BookieStartError, RefusedError
 from bkctl.server import mounts
 from bkctl.storage.fs import write_file
-from bkctl.storage.pinned import DirectoryReplacedError
 from tests.unit.server.directories.helpers import OFFLINE, ONLINE, Site, states
 
 
@@ -86,6 +85,6 @@ async def test_a_write_between_two_checks_does_not_reach_the_directory_beneath_a
         detached = site.replace_disk(1)
         current.mkdir()
         shutil.copy(detached / "current/VERSION", current)
-        with pytest.raises(DirectoryReplacedError):
-            write_file(site.fs, current / "bkctl-generation", b"", sync=False)
-    assert os.listdir(current) == ["VERSION"]
+        shutil.copy(detached / "current/DIRTY", current)
+        write_file(site.fs, current / "bkctl-generation", b"", sync=False)
+    assert sorted(os.listdir(current)) == ["DIRTY", "VERSION"]

@@ -160,7 +160,6 @@ async def test_nothing_is_deleted_on_a_disk_that_was_mounted_over_the_bookies_ow
         foreign.rename(current)
         await w.collector.run_now()
         assert log_ids(current, OsFs()) == held != []
-        assert "is another one than at the start" in (w.collector.status().error or "")
 
 
 async def test_nothing_is_deleted_on_a_disk_that_is_mounted_while_the_logs_are_read(tmp_path: Path) -> None:

@@ -9,6 +9,7 @@ from bkctl.server.gc.pressure import Disk
 from bkctl.server.gc.space import DirectorySpace, FileBytes, disk_uses, measure
 from bkctl.server.gc.status import ClosedLogs
 from bkctl.server.gc.survey import Survey
+from bkctl.storage.fs import OsFs
 
 SURVEY = Survey(ClosedLogs(1, 300, 200), moved_bytes=20, retained_bytes=10)
 FIRST = DirectorySpace("/a", "/i", FileBytes(400, 50, 7, 3, 30), SURVEY, Outlook(60, 0))
@@ -61,5 +62,7 @@ def test_a_file_with_two_names_is_measured_once(tmp_path):
     sizes = {"1.log": 100, "2.log": 1000, "3.log": 20, "3.log.compacting": 20, "lastId": 4}
     for name, size in sizes.items():
         (tmp_path / name).write_bytes(bytes(size))
-    assert measure(tmp_path, tmp_path, {2: 300}) == FileBytes(logs=400, in_journals=300, unfinished=20)
-    assert measure(tmp_path / "gone", tmp_path / "gone", {}) == FileBytes()
+    assert measure(OsFs(), tmp_path, tmp_path, {2: 300}) == FileBytes(
+        logs=400, in_journals=300, unfinished=20
+    )
+    assert measure(OsFs(), tmp_path / "gone", tmp_path / "gone", {}) == FileBytes()

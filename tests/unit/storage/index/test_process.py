@@ -1,6 +1,5 @@
 """A bookie's indexes run in a child process, so that a hung disk blocks only the threads that use it."""
 
-import errno
 import gc
 import os
 import signal
@@ -109,7 +108,6 @@ def test_calls_wait_for_their_own_directory_and_get_their_own_results(opened, tm
 def test_the_databases_of_a_directory_share_a_process_until_the_last_closes(opened, tmp_path):
     entry_logs = tmp_path / "another disk"
     entry_logs.mkdir()
-    (entry_logs / "VERSION").touch()
     indexes = [*opened(tmp_path), open_log_metadata(entry_logs, tmp_path)]
     assert processes_of(entry_logs) == []
     with pytest.raises(BookieStartError, match="lock"):
@@ -147,16 +145,19 @@ def test_an_index_that_lost_a_write_with_its_process_denies_nothing(opened, tmp_
             call()
 
 
-def test_a_replaced_directory_has_its_own_process_and_is_not_reopened(opened, tmp_path):
-    _, old = opened(tmp_path / "a")
-    [process] = processes_of(tmp_path / "a")
-    (tmp_path / "a").rename(tmp_path / "unmounted")
-    opened(tmp_path / "a")
-    assert len(processes_of(tmp_path / "a")) == 2
-    process.kill()
-    with pytest.raises(OSError, match="replaced") as caught:
-        old.get(KEYS[:1])
-    assert caught.value.errno == errno.ESTALE
+def test_a_new_process_opens_the_pinned_directory_and_not_its_replacement(tmp_path):
+    current, fs = tmp_path / "current", OsFs()
+    current.mkdir()
+    fs.pin(current)
+    ledgers, locations = open_indexes(current, new_block_cache(8 << 20), fs.locate)
+    with closing(ledgers), closing(locations):
+        locations.put(KEYS[:1], [7])
+        current.rename(tmp_path / "unmounted")
+        current.mkdir()
+        processes_of(current)[0].kill()
+        locations.sync()
+        assert locations.get(KEYS[:1]) == [7]
+    assert os.listdir(current) == []
 
 
 @pytest.mark.parametrize(("program", "message"), [("/none/python", "no longer exists"), ("false", "exited")])

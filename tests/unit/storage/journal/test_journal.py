@@ -787,16 +787,3 @@ def test_writing_the_last_mark_fails_only_if_every_directory_fails(ledger_dirs: 
     disk.fail["fsync"] = 3
     with pytest.raises(OSError, match="fsync fails"):
         write_last_mark(disk, ledger_dirs[1:], 0, 1, LogMark(2, 512))
-
-
-def test_last_mark_is_not_created_below_the_mount_point_of_an_unmounted_disk(tmp_path: Path) -> None:
-    def unmounted() -> None:
-        raise OSError("unmounted")
-
-    with pytest.raises(OSError, match="unmounted"):
-        write_last_mark(OsFs(), [tmp_path], 0, 1, LogMark(1, 512), unmounted)
-    assert not list(tmp_path.iterdir())
-
-    write_last_mark(OsFs(), [tmp_path], 0, 1, LogMark(1, 512))
-    write_last_mark(OsFs(), [tmp_path], 0, 1, LogMark(2, 512), unmounted)  # an existing file needs no check
-    assert read_last_marks(OsFs(), [tmp_path], 0, 1) == LogMark(2, 512)
