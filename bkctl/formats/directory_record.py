@@ -1,13 +1,15 @@
 """The record of which ledger directories of a bookie are offline or being restored (see server.directories).
 
 `bkctl-directories` is in `current` of every journal directory and every online ledger directory, from the
-first time that a directory goes offline. Integers are big-endian, and each `field` is a u32 size and bytes.
+first time that a directory goes offline or a ledger is in limbo. Integers are big-endian, and each `field` is
+a u32 size and bytes.
 
     "BKD1" | epoch i64 | count u32 | count entries | CRC32 of all that
     entry: state u8 | complete u8 | joined i64 | since_ms i64 | fields: reason, mounts, stored, fenced
 
-The last two fields are lists of ids as in `bookie_history`. While a directory is not online, each journal
-directory also has the empty file `journal.GUARD_NAME`.
+The last two fields are lists of ids as in `bookie_history`. While a directory is not online or ledgers are
+in limbo, each journal directory also has the empty file `journal.GUARD_NAME`. That file never exists without
+a record, because a bookie would take this for the loss of the record, and would not start.
 """
 
 import enum

@@ -171,10 +171,10 @@ class Scan:
 
 
 GUARD_NAME = "bkctl-directory-not-online.txn"
-"""Exists while a ledger directory is offline or being restored; see `directory_record`.
+"""Exists while a ledger directory is offline or being restored, and while ledgers are in limbo.
 
-Apache BookKeeper and older releases of bkctl would deny that directory's entries. They do not start with this
-file, because its name has no journal id.
+Apache BookKeeper and older releases of bkctl would deny the missing entries. They do not start with this
+file, because its name has no journal id. See `directory_record`.
 """
 
 

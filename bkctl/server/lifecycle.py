@@ -394,6 +394,7 @@ class BookieServer:
             await self.disk_checks.check()  # the replayed journal files may have been the cause
         await context.store.migration.wait_until_writable(f"bookie {context.bookie_id}")  # a replay is slow
         await self.guard.resume()
+        await self.directories.update_guard()
         await disks.stale_ledgers.retain_reused(self.guard, self.retained)
         await self.labels.update(self.guard)
         await self.disk_checks.mark_dirty()
@@ -499,6 +500,8 @@ class BookieServer:
             clean = await self._checkpoints.take_last(self.failed)
             with suppress(OSError):  # the next start finds the stale directory
                 await self.labels.update(self.guard)
+        if clean and not self.directories.blocked:  # the integrity check may have finished just now
+            await self.directories.update_guard()
         await self.labels.close()
         self.reads.close()
         self.abandoned = self.directories.blocked or self.labels.blocked

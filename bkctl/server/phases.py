@@ -158,7 +158,12 @@ async def open_disks(context: BookieContext, checked: CheckedDisks) -> OpenDisks
     await labels.open(validation.empty)
     stale_ledgers = await context.run_step(StaleLedgers, plan, storage)
     preboot = PreBootCheck(settings, context.bookie_id, storage, store, plan.verdict.stale)
-    await preboot.admit(validation, fs, labels.commit)
+
+    async def commit_limbo() -> None:
+        await directories.update_guard()  # with its cookies, Apache BookKeeper would accept an empty disk
+        await labels.commit()
+
+    await preboot.admit(validation, fs, commit_limbo)
     return OpenDisks(validation, storage, directories, checked_store, labels, stale_ledgers, preboot)
 
 

@@ -38,7 +38,7 @@ def load_record(fs: Fs, journals: Sequence[Path], ledgers: Sequence[Path]) -> Di
     record = other if other.epoch > record.epoch else record
     if guarded and not record.epoch:
         raise CorruptDataError(
-            f"a ledger directory was offline, but no {fmt.RECORD_NAME} file records which"
+            f"a ledger directory was offline or incomplete, but no {fmt.RECORD_NAME} file records which"
             f"{''.join(f' ({error})' for error in errors[:1])}; restore that file, or empty the journal"
             " directories and start with --accept-empty, which checks every ledger"
         )
@@ -78,11 +78,11 @@ def write_copy(fs: Fs, current: Path, record: DirectoryRecord) -> None:
     fs.fsync_dir(current)
 
 
-def write_to_journals(fs: Fs, journals: Sequence[Path], record: DirectoryRecord) -> None:
+def write_to_journals(fs: Fs, journals: Sequence[Path], record: DirectoryRecord, in_limbo: bool) -> None:
     """Write the journal directories' copies, and create or remove their guard files. Raises OSError."""
     for current in journals:
         write_copy(fs, current, record)
-        if not record.all_online:
+        if in_limbo or not record.all_online:
             write_file(fs, current / GUARD_NAME, b"", sync=True)
         elif fs.exists(current / GUARD_NAME):
             fs.unlink(current / GUARD_NAME)

@@ -10,6 +10,7 @@ A ledger directory and its index directory change state together. Invariants:
 4. Files of a directory that was offline are served only if an operator asks for it, and only in limbo.
 5. Its unflushed journal records are retained before a log mark passes them; see `retention`.
 6. Nothing waits for an offline directory, except the closing of its files; see `threads`.
+7. Apache BookKeeper cannot start while a directory is not online or ledgers are in limbo; see `update_guard`.
 
 Source: none. Upstream becomes read-only or shuts down.
 """
@@ -19,12 +20,14 @@ import errno
 import logging
 from array import array
 from collections.abc import Awaitable, Callable, Collection, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 from bkctl.config.bookie import BookieSettings
-from bkctl.errors import BadInputError, BkctlError, RefusedError
+from bkctl.errors import BadInputError, BkctlError, CorruptDataError, RefusedError
 from bkctl.formats.directory_record import DirectoryEntry, DirectoryRecord, ServiceState
+from bkctl.formats.journal import GUARD_NAME
 from bkctl.runtime import running_time
 from bkctl.runtime.timestamps import now_ms
 from bkctl.server.directories.retention import JournalRetention
@@ -107,6 +110,8 @@ class DirectorySet:
         self._control = disks.threads.control
         self._spawn = spawn
         self._recorded = True
+        self._in_limbo = False  # whether ledgers in limbo need the guard files
+        self._guard_is_current = False
 
     @property
     def has_several(self) -> bool:
@@ -170,6 +175,7 @@ class DirectorySet:
 
         `replaced` are the `current` directories that join empty, and whose former disks are therefore stale.
         """
+        loaded = self.record
         for slot in self.slots if self.has_several else ():
             entry = self.record.entries[slot.number]
             if not slot.in_service:
@@ -178,15 +184,22 @@ class DirectorySet:
             await run_in(self._control, slot.find_mounts, on_cancel=Cancel.ABANDON)
             if any(current in replaced for current in slot.currents):
                 self.record = self.record.with_joined(slot.number, entry, now_ms())
+        with suppress(OSError, CorruptDataError):  # the integrity check reports an unreadable flag
+            self._in_limbo = await self._needs_integrity_check()
         if self.record.epoch:
-            await self.save()
+            # A full disk may have prevented some copies of a record that only the guard files need.
+            with suppress_errno(NO_SPACE if self.record is loaded and loaded.all_online else ()):
+                await self.save()
         if self.has_several:
             await self._spread_integrity_flag()
+
+    async def _needs_integrity_check(self) -> bool:
+        return await run_in(self._control, self.disks.storage.needs_integrity_check, on_cancel=Cancel.ABANDON)
 
     async def _spread_integrity_flag(self) -> None:
         """Set the flag in every directory, because other versions set it only in the first one."""
         storage = self.disks.storage
-        if await run_in(self._control, storage.needs_integrity_check, on_cancel=Cancel.ABANDON):
+        if await self._needs_integrity_check():
             with suppress_errno(NO_SPACE):
                 await run_in(self._control, storage.set_needs_integrity_check, True, on_cancel=Cancel.ABANDON)
 
@@ -300,6 +313,28 @@ class DirectorySet:
 
     # -- the record --------------------------------------------------------------------------------
 
+    async def update_guard(self) -> bool:
+        """Create the guard files if ledgers may be in limbo, or remove those that are no longer needed.
+
+        Returns:
+            Whether that has succeeded. A failure is only logged, because this bookie does not need the files.
+        """
+        try:
+            in_limbo = await self._needs_integrity_check()
+            async with self.lock:
+                if in_limbo != self._in_limbo or not self._guard_is_current:
+                    self._in_limbo, self._guard_is_current = in_limbo, False
+                    if in_limbo and not self.record.epoch:
+                        self.record = replace(self.record, epoch=1)
+                    if self.record.epoch:
+                        await self.save()
+        except (OSError, CorruptDataError) as error:
+            log.warning(
+                "cannot update %s, which keeps Apache BookKeeper from starting: %s", GUARD_NAME, error
+            )
+            return False
+        return True
+
     async def save_pending(self) -> None:
         """Save the record unless it is durable. The caller holds the lock. Raises OSError."""
         if not self._recorded:
@@ -343,7 +378,10 @@ class DirectorySet:
                 getattr(errors[0], "errno", errno.EIO), f"no ledger directory is writable: {errors[0]}"
             )
         fs, journals = self.disks.fs, [Path(path, "current") for path in self._settings.journal_directories]
-        await run_in(self._control, write_to_journals, fs, journals, record, on_cancel=Cancel.ABANDON)
+        await run_in(
+            self._control, write_to_journals, fs, journals, record, self._in_limbo, on_cancel=Cancel.ABANDON
+        )
+        self._guard_is_current = True
 
     def _write_copies(self, slot: DirectorySlot, record: DirectoryRecord) -> None:
         for current in slot.currents:

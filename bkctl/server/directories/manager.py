@@ -293,9 +293,11 @@ class DirectoryManager:
                 restoring = [slot for slot in self._directories.slots if slot.restoring]
                 if restoring:
                     await run_in(control, require_check, True, on_cancel=Cancel.ABANDON)
+                await self._directories.update_guard()
                 if self._integrity is not None:
                     await self._integrity.run()
-                if not restoring or await self._end_restoration(restoring):
+                is_updated = await self._directories.update_guard()
+                if (not restoring or await self._end_restoration(restoring)) and is_updated:
                     return
             except (OSError, CorruptDataError) as error:
                 log.warning("the data integrity check failed and will be retried: %s", error)

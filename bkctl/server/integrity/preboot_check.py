@@ -186,12 +186,12 @@ class PreBootCheck:
         self._skipped: set[int] = set()  # numbers of the journals with skipped records
 
     async def admit(
-        self, validation: CookieValidation, fs: Fs, commit_labels: Callable[[], Awaitable[None]]
+        self, validation: CookieValidation, fs: Fs, commit: Callable[[], Awaitable[None]]
     ) -> None:
         """Record possible data loss, then write the cookie to the empty directories.
 
         Call it before the replay. The cookies rely on the limbo flags in other directories, so it calls
-        `commit_labels` in between.
+        `commit` in between.
         """
         currents = self._storage.online_directories
         lost = loss = LostDirectories.of(self._settings, validation.empty)
@@ -207,7 +207,7 @@ class PreBootCheck:
             await run_in(self._pool, self._distrust_stored_ledgers, on_cancel=Cancel.ABANDON)
             await self.run(self._loss)
         if validation.empty:
-            await commit_labels()
+            await commit()
         for number in lost.journals:
             await run_in(
                 self._pool,
