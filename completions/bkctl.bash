@@ -47,7 +47,7 @@ _bkctl_node() { # PATH: sets verbs, options (NAME=VALUES where they take one) an
     ' bookie maintenance list') options='--no-headers --query= -w --watch --refresh= -h --help' ;;
     ' bookie ok-to-stop') options='--for-restart --explain -E= --ensemble= --trust-registration --no-headers --query= -h --help' places='@bookies...' ;;
     ' bookie readonly') options='-c=@files --conf=@files --all --dry-run --no-headers --query= -h --help' places='on|off|status @bookies...' ;;
-    ' bookie decommission') options='--rate= --grace= --accept-loss=@files --if-down --dry-run --no-headers --query= -h --help' places='@bookies...' ;;
+    ' bookie decommission') options='--rate= --grace= --accept-loss=@files --if-down --keep-cookie --dry-run --no-headers --query= -h --help' places='@bookies...' ;;
     ' bookie recover') options='--ledger=@ledgers --skip-open --rate= --grace= --no-gc --ignore-space --dry-run --no-headers --query= -h --help' places='@bookies...' ;;
     ' bookie expand') options='-c=@files --conf=@files -p= --port= -j=@directories --journal=@directories -l=@directories --ledgers=@directories -i=@directories --index=@directories --bookie-id= --advertised-address= --set= --dry-run --no-headers --query= -h --help' ;;
     ' bookie log-level') options='-c=@files --conf=@files --all --dry-run --no-headers --query= -h --help' places='debug|info|warning|error @bookies...' ;;

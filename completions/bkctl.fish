@@ -430,6 +430,7 @@ complete -c bkctl -n '__bkctl_at bookie decommission' -l rate -x -d 'Limit copyi
 complete -c bkctl -n '__bkctl_at bookie decommission' -l grace -x -d 'How long the writer of an open ledger may be idle before the ledger is closed.'
 complete -c bkctl -n '__bkctl_at bookie decommission' -l accept-loss -r -F -d 'File with entries to give up if they are lost, separated by blanks: 42:0-99 43.'
 complete -c bkctl -n '__bkctl_at bookie decommission' -l if-down -d 'Refuse a running bookie, and stop if the bookie returns.'
+complete -c bkctl -n '__bkctl_at bookie decommission' -l keep-cookie -d 'Keep the cookie, so that the bookie can start again on its disks.'
 complete -c bkctl -n '__bkctl_at bookie decommission' -l dry-run -d 'Show what would move, and check it; change nothing.'
 complete -c bkctl -n '__bkctl_at bookie decommission' -l no-headers -d 'Omit the header of a table or of CSV.'
 complete -c bkctl -n '__bkctl_at bookie decommission' -l query -x -d 'Print the result of this expression on the JSON output, such as \'items[].state\'.'

@@ -51,6 +51,7 @@ class ReplicaOperations(AdminBase):
         *,
         only_if_down: bool = False,
         also_leaving: str | Iterable[str] = (),
+        keep_cookie: bool = False,
         on_move: "Callable[[FragmentMove], None] | None" = None,
         listed: Container[int] | None = None,
         progress: ProgressCallback | None = None,
@@ -62,6 +63,7 @@ class ReplicaOperations(AdminBase):
             only_if_down: Refuse a running bookie, and stop the decommission if the bookie returns.
             also_leaving: Other bookies that you will decommission. They receive no replicas, and the
                 remaining bookies must be able to take their replicas too.
+            keep_cookie: Only empty the bookie, so that it can start again on its disks.
             on_move: Called during the scan with each move that `preview_recovery` would list.
             listed: With `on_move`, the only ledgers that the plan lists, which bounds its memory. Its totals
                 and `decommission` still cover all ledgers, but `plan_decommission_loss` does not.
@@ -94,6 +96,7 @@ class ReplicaOperations(AdminBase):
                     only_if_down=only_if_down,
                     streamed=streamed,
                     also_leaving=others,
+                    keep_cookie=keep_cookie,
                 )
             )
 
@@ -125,7 +128,7 @@ class ReplicaOperations(AdminBase):
 
         return await self._with_bookies(plan_loss(self._client, plan, parse_entry_ranges(entries), progress))
 
-    @undoable(succeeded=lambda result: result.removed, targets=("bookie_id",))
+    @undoable(succeeded=lambda result: result.removed or result.emptied, targets=("bookie_id",))
     async def decommission(
         self,
         plan: "DecommissionPlan",
@@ -135,7 +138,7 @@ class ReplicaOperations(AdminBase):
         result: "DecommissionResult | None" = None,
         progress: ProgressCallback | None = None,
     ) -> "DecommissionResult":
-        """Move all replicas of a bookie to other bookies, and delete its cookie.
+        """Move all replicas of a bookie to other bookies, and delete its cookie unless the plan keeps it.
 
         The checks of the plan are repeated first, and ledgers that were created since are included. A running
         bookie is made read-only. Autorecovery may run at the same time. After an interruption, call the

@@ -10,6 +10,7 @@ Invariants:
    `metadata.decommissioned` explains the race that this closes. The cookie is also restored if the bookie
    has started meanwhile and may receive new ledgers.
 4. With `only_if_down`, a running bookie is never made read-only and keeps its cookie.
+5. With `keep_cookie`, the run ends after the scan of invariant 2, and the bookie does not count as removed.
 
 Source: upstream BookKeeperAdmin.decommissionBookie. Unlike upstream, it copies the entries itself instead of
 waiting for autorecovery, and the bookie may still be running.
@@ -74,6 +75,7 @@ class DecommissionPlan:
             ranges are still copied if they have an intact replica.
         only_if_down: Whether the decommission is refused, or stops, if the bookie is running.
         also_leaving: Other bookies that are to be removed, and therefore receive no replicas.
+        keep_cookie: Whether the bookie keeps its cookie, so that it can start again on its disks.
     """
 
     bookie_id: BookieId
@@ -83,6 +85,7 @@ class DecommissionPlan:
     accepted_loss: AcceptedLoss = field(default_factory=dict)
     only_if_down: bool = False
     also_leaving: frozenset[BookieId] = frozenset()
+    keep_cookie: bool = False
 
     @property
     def recovery(self) -> RecoveryPlan:
@@ -104,11 +107,13 @@ class DecommissionResult(MoveResult):
             discarded.
         moved: The number of ledgers that no longer name the bookie.
         remaining: The ledgers that may still need the bookie, each with its estimated bytes there.
+        emptied: Whether no ledger needs the bookie, which has kept its cookie because of `keep_cookie`.
     """
 
     removed: bool = False
     moved: int = 0
     remaining: dict[LedgerId, int] = field(default_factory=dict)
+    emptied: bool = False
 
 
 async def plan_decommission(
@@ -119,6 +124,7 @@ async def plan_decommission(
     only_if_down: bool = False,
     streamed: StreamedScan | None = None,
     also_leaving: frozenset[BookieId] = frozenset(),
+    keep_cookie: bool = False,
 ) -> DecommissionPlan:
     """Find the bookie's ledgers, and check that the other bookies can take their replicas."""
     store = client.metadata
@@ -167,7 +173,14 @@ async def plan_decommission(
             refusal = await _lack_of_ack_quorum(client, bookie_id, written, frozenset(reserved), progress)
         if refusal and reserved:
             refusal += f", or wait for the maintenance of {', '.join(sorted(reserved))}"
-    return DecommissionPlan(bookie_id, found, refusal, only_if_down=only_if_down, also_leaving=also_leaving)
+    return DecommissionPlan(
+        bookie_id,
+        found,
+        refusal,
+        only_if_down=only_if_down,
+        also_leaving=also_leaving,
+        keep_cookie=keep_cookie,
+    )
 
 
 def _lack_of_bookies(
@@ -277,6 +290,7 @@ class Decommission:
         self._client = client
         self._bookie_id = plan.bookie_id
         self._only_if_down = plan.only_if_down
+        self._keep_cookie = plan.keep_cookie
         self._evacuating = frozenset([plan.bookie_id])
         self._options = options
         self._result = result
@@ -288,8 +302,8 @@ class Decommission:
     async def run(self) -> None:
         """Work until no ledger needs the bookie, or until none of the remaining ones can be moved."""
         async with self._lease.hold(self._progress):
-            self._result.removed, self._result.remaining = False, {}
-            while not self._result.removed and not self._result.remaining:
+            self._result.removed, self._result.emptied, self._result.remaining = False, False, {}
+            while not (self._result.removed or self._result.emptied or self._result.remaining):
                 await self._empty_and_remove()
             if self._result.remaining and self._bookie_id in await self._client.chooser.read_only():
                 notify(
@@ -338,6 +352,9 @@ class Decommission:
             if result.remaining:
                 await asyncio.sleep(_PAUSE_S)
         if result.remaining:
+            return
+        if self._keep_cookie:
+            result.emptied = True
             return
         cookie = await store.cookies.read_bytes(self._bookie_id)
         if cookie is not None and await delete_cookies_unless_needed(

@@ -69,6 +69,7 @@ CASES = [
     ("replace_bookie", "metadata replace-bookie f e --yes", states.copied_disk, "succeeded"),
     ("replace_bookie", "metadata replace-bookie f e --yes", states.nothing, "failed"),
     ("decommission", "bookie decommission f --yes", states.nothing, "succeeded"),
+    ("decommission", "bookie decommission f --keep-cookie --yes", states.nothing, "succeeded"),
     ("decommission", "bookie decommission f --yes", without_source, "failed"),
     ("recover_bookies", "bookie recover f --yes", states.nothing, "succeeded"),
     ("recover_bookies", "bookie recover f --yes", without_source, "failed"),

@@ -39,7 +39,7 @@ _SHOWN = 20  # ledgers that still need the bookie, on a terminal
 
 _COLUMNS = [
     Column("bookie_id"),
-    Column("state", words=("removed", "needed")),
+    Column("state", words=("removed", "emptied", "needed")),
     Column("moved"),
     Column("lost"),
     Column("lost_ends"),
@@ -75,6 +75,12 @@ def decommission(
     ] = None,
     if_down: Annotated[
         bool, typer.Option("--if-down", help="Refuse a running bookie, and stop if the bookie returns.")
+    ] = False,
+    keep_cookie: Annotated[
+        bool,
+        typer.Option(
+            "--keep-cookie", help="Keep the cookie, so that the bookie can start again on its disks."
+        ),
     ] = False,
 ) -> None:
     """Remove bookies: move their replicas to others, then delete their cookies.
@@ -112,7 +118,7 @@ def decommission(
     bytes_per_s, grace_s = math.ceil(rate or 0), parse_duration_s(grace)
     uri = metadata_uri_to_plan()
     if is_dry_run():
-        plans = _plan(uri, bookie_ids, given_up, if_down)
+        plans = _plan(uri, bookie_ids, given_up, if_down, keep_cookie)
         if loss := _plan_loss(uri, plans[0], given_up)[1]:
             note(f"without --dry-run, this {loss}")
         for plan in plans:
@@ -121,7 +127,7 @@ def decommission(
             note("no bookie would be removed, because ledgers with corrupt metadata may need it")
             raise typer.Exit(ExitCode.PARTIAL)
         return
-    plans = confirm_decommission(uri, bookie_ids, given_up, if_down=if_down)
+    plans = confirm_decommission(uri, bookie_ids, given_up, if_down=if_down, keep_cookie=keep_cookie)
     results = {bookie_ids[0]: DecommissionResult()}
 
     async def remove(admin: "BookKeeperAdmin", progress: "ProgressCallback") -> None:
@@ -139,18 +145,24 @@ def decommission(
 
 
 def confirm_decommission(
-    uri: str, bookie_ids: list[BookieId], given_up: "_EntryRanges", *, if_down: bool = False
+    uri: str,
+    bookie_ids: list[BookieId],
+    given_up: "_EntryRanges",
+    *,
+    if_down: bool = False,
+    keep_cookie: bool = False,
 ) -> "list[DecommissionPlan]":
     """Plan the decommissions, and ask once. `given_up` applies to the first bookie. Raises RefusedError."""
     from bkctl.operations.bookies.decommission import parse_entry_ranges
 
-    plans = _plan(uri, bookie_ids, given_up, if_down)
+    plans = _plan(uri, bookie_ids, given_up, if_down, keep_cookie)
     for plan in plans:
         plan.require_possible()
     first, loss = _plan_loss(uri, plans[0], given_up)
+    ending = "keeps the cookie of" if keep_cookie else "permanently removes"
     change = "; then it ".join(
         f"moves {plan.ledgers}, from {plan.bookie_id} to other bookies,"
-        f" and permanently removes {plan.bookie_id}{describe_fencing(uri, plan.ledgers)}"
+        f" and {ending} {plan.bookie_id}{describe_fencing(uri, plan.ledgers)}"
         for plan in plans
     )
     if loss:
@@ -171,7 +183,7 @@ def require_removed(*results: "DecommissionResult") -> None:
 
 
 def _plan(
-    uri: str, bookie_ids: list[BookieId], given_up: "_EntryRanges", if_down: bool
+    uri: str, bookie_ids: list[BookieId], given_up: "_EntryRanges", if_down: bool, keep_cookie: bool
 ) -> "list[DecommissionPlan]":
     """Make the plans. A dry run prints moves during the scan, and keeps only the ledgers of `given_up`."""
     writer = plan_writer() if is_dry_run() else None
@@ -183,6 +195,7 @@ def _plan(
                 bookie_id,
                 only_if_down=if_down,
                 also_leaving=bookie_ids,
+                keep_cookie=keep_cookie,
                 on_move=on_move,
                 listed=given_up,
                 progress=progress,
@@ -238,7 +251,7 @@ def result_row(bookie_id: BookieId, result: "DecommissionResult") -> dict[str, A
     given_up = [each for ranges in result.given_up.values() for each in ranges]
     return {
         "bookie_id": bookie_id,
-        "state": "removed" if result.removed else "needed",
+        "state": "removed" if result.removed else "emptied" if result.emptied else "needed",
         "moved": result.moved,
         "lost": sum(each.entries for each in given_up),
         "lost_ends": sum(not each.entries for each in given_up),

@@ -1,6 +1,7 @@
 """The decommission of a dead bookie, which may return or be in maintenance. No autorecovery runs."""
 
 import asyncio
+import json
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -45,6 +46,14 @@ def test_one_command_replaces_a_dead_bookie_and_refuses_a_running_one(cluster: S
     assert (refused.code, "it is running" in refused.err) == (4, True)
     cluster.done("bookie decommission b --if-down --yes")
     assert COOKIE not in cluster.nodes()
+    assert cluster["a"].entries[1] in (cluster["c"].entries.get(1), cluster["d"].entries.get(1))
+
+
+def test_a_bookie_that_keeps_its_cookie_is_emptied_but_not_removed(cluster: SmallCluster) -> None:
+    done = cluster.run("bookie", "decommission", "b", "--keep-cookie", "--yes", "-o", "json")
+    [row] = json.loads(done.out)["items"]
+    assert (done.code, row["state"], row["moved"]) == (0, "emptied", 1)
+    assert COOKIE in cluster.nodes()
     assert cluster["a"].entries[1] in (cluster["c"].entries.get(1), cluster["d"].entries.get(1))
 
 
