@@ -76,6 +76,7 @@ FEATURES = {
     "Tools and applications": {
         "test_admin_responses": "HTTP admin API: bookie and ledger routes",
         "test_autorecovery_responses": "HTTP admin API: autorecovery routes",
+        "test_http_changes": "HTTP admin API: effects of the changing routes",
         "test_old_shell": "`bookkeeper shell` command lines",
         "test_old_scripts": "Scripts that wrap `bookkeeper shell`",
         "test_streams": "DistributedLog streams in both directions",

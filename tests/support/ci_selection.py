@@ -232,6 +232,10 @@ INTEROP: Features = {
     "HTTP API": {
         "interop/test_admin_responses.py": ["test_both_give_the_same_response_to_each_request"],
         "interop/test_autorecovery_responses.py": [],
+        "interop/test_http_changes.py": [
+            "test_the_table_has_every_route",
+            "test_no_request_changes_more_than_on_an_apache_bookie",
+        ],
         "interop/test_java_http.py": [],
         "interop/test_metrics.py": [],
         "interop/test_event_history.py": [],

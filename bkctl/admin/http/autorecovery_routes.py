@@ -9,7 +9,7 @@ Source: upstream services in org.apache.bookkeeper.server.http.
 
 import asyncio
 import logging
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Mapping
 
 from aiohttp import web
 
@@ -18,7 +18,10 @@ from bkctl.admin.http.responses import (
     CONCURRENT_LISTS_MAX,
     Handler,
     json_response,
+    parse_flag,
+    query_parameter,
     read_json_object,
+    reject_unknown_fields,
     stream_json_list,
     stream_json_object,
     wrong_method,
@@ -55,13 +58,11 @@ class AutorecoveryRoutes:
         if request.method not in ("GET", "PUT"):
             return wrong_method("Not found method. Should be GET or PUT method")
         if request.method == "PUT":
-            wanted = request.query.get("enabled")
+            wanted = query_parameter(request, "enabled")
             if wanted is None:
                 given = ", ".join(f"{key}={value}" for key, value in request.query.items())
                 return web.Response(status=400, text=f"Param 'enabled' not found in {{{given[:200]}}}")
-            if wanted.lower() not in ("true", "false"):
-                return web.Response(status=400, text="enabled is neither true nor false")
-            await self._underreplication.set_enabled(on=wanted.lower() == "true")
+            await self._underreplication.set_enabled(on=parse_flag("enabled", wanted))
         return json_response({"enabled": await self._underreplication.disabled_stat() is None})
 
     async def _list_marked(self, request: web.Request) -> web.StreamResponse:
@@ -131,30 +132,46 @@ class AutorecoveryRoutes:
         return web.Response(text=f"Success set lostBookieRecoveryDelay to {seconds}")
 
     async def _recover(self, request: web.Request) -> web.Response:
-        """Queue the recovery of all given bookies. Apache BookKeeper recovers only the first one."""
+        """Queue the recovery of the first of the given bookies. Apache BookKeeper also ignores the others."""
         body = await read_json_object(request)
         if not body:
             return web.Response(status=404, text="No request body provide.")
         if request.method != "PUT":
             return wrong_method("Not found method. Should be PUT method")
-        names, delete_cookie = body.get("bookie_src"), body.get("delete_cookie", False)
-        if not isinstance(names, list) or not names or type(delete_cookie) is not bool:
+        reject_unknown_fields(body, "bookie_src", "delete_cookie")
+        names = body.get("bookie_src")
+        if not isinstance(names, list) or not names:
             return web.Response(status=400, text='write {"bookie_src": ["BOOKIE"], "delete_cookie": false}')
-        bookies = ",".join(_bookie_id(name) for name in names)
-        flags = ["-f", "-d"] if delete_cookie else ["-f"]
+        bookie_id = _bookie_id(names[0])
+        flags = ["-f", "-d"] if _deletes_cookie(body) else ["-f"]
+        if len(names) > 1:
+            log.warning("only %s is recovered; send a separate request for each other bookie", bookie_id)
         return self._submit(
-            "Success send recovery request command.", "shell", "recover", *flags, "--", bookies
+            "Success send recovery request command.", "shell", "recover", *flags, "--", bookie_id
         )
 
     async def _decommission(self, request: web.Request) -> web.Response:
+        """Queue the decommission of a stopped bookie.
+
+        As in Apache BookKeeper, it is declined if the bookie is running or autorecovery is disabled, and only
+        the log shows that.
+        """
         if request.method != "PUT":
             return wrong_method("Not found method. Should be PUT method")
         body = await read_json_object(request)
         if "bookie_src" not in body:
             return web.Response(status=404, text="Request body not contains bookie_src.")
         bookie_id = _bookie_id(body["bookie_src"])
+        flags = ["--yes", "--if-down"] if _deletes_cookie(body) else ["--yes", "--if-down", "--keep-cookie"]
         response = f"Success send decommission Bookie command {bookie_id}"
-        return self._submit(response, "bookie", "decommission", "--yes", "--", bookie_id)
+        if await self._underreplication.disabled_stat() is not None:
+            log.warning(
+                "%s is not decommissioned, because autorecovery is disabled;"
+                " enable it, or run 'bkctl bookie decommission'",
+                bookie_id,
+            )
+            return web.Response(text=response)
+        return self._submit(response, "bookie", "decommission", *flags, "--", bookie_id)
 
     def _submit(self, response: str, *words: str) -> web.Response:
         """Queue a bkctl command and respond immediately. The command's result appears only in the log."""
@@ -163,8 +180,16 @@ class AutorecoveryRoutes:
         return web.Response(text=response)
 
 
+def _deletes_cookie(body: Mapping[str, object]) -> bool:
+    """Return whether the request asks for the cookie's deletion. Raises HTTPBadRequest (400) if unclear."""
+    value = body.get("delete_cookie")
+    return value not in (None, "") and parse_flag("delete_cookie", value)
+
+
 def _bookie_id(name: object) -> str:
     """Validate a bookie id. Raises HTTPBadRequest (400) if it is invalid."""
+    if type(name) not in (str, int):
+        raise web.HTTPBadRequest(text="a bookie id in bookie_src must be a string")
     try:
         return bookie_id_format.parse(str(name))
     except BadInputError as error:

@@ -11,7 +11,14 @@ from typing import Any
 from aiohttp import web
 
 from bkctl.admin.http.command_runner import CommandRunner
-from bkctl.admin.http.responses import Handler, json_response, not_serving, read_json_flags, wrong_method
+from bkctl.admin.http.responses import (
+    Handler,
+    json_response,
+    not_serving,
+    read_json_flags,
+    reject_unknown_fields,
+    wrong_method,
+)
 from bkctl.errors import RefusedError
 from bkctl.runtime.tasks import cancel
 from bkctl.server.component import BookieView
@@ -82,7 +89,11 @@ class BookieRoutes:
         if (server := self._view.running) is None:
             return not_serving()
         if request.method == "PUT":
-            wanted = (await read_json_flags(request)).get("readOnly", False)
+            flags = await read_json_flags(request)
+            if not (await request.text()).strip():
+                return web.Response(status=400, text='the body is empty; write {"readOnly": true} or false')
+            reject_unknown_fields(flags, "readOnly")
+            wanted = flags.get("readOnly", False)  # Apache BookKeeper also reads `{}` as false
             try:
                 await server.mode.set_read_only(wanted)
             except RefusedError as error:
@@ -113,7 +124,10 @@ class BookieRoutes:
         force = not flags
         minor, major = flags.get("forceMinor", True), flags.get("forceMajor", True)
         if not self._forcing():
-            work = collector.run_next(minor=minor and not force, major=major and not force, force=force)
+            # An Apache bookie deletes moved replicas only on its schedule, even in a forced collection.
+            work = collector.run_next(
+                minor=minor and not force, major=major and not force, force=force, keeps_moved=True
+            )
             self._forced = asyncio.get_running_loop().create_task(work)
         return json_response(f"Triggered GC on BookieServer: {self._view.bookie_id}")
 

@@ -13,7 +13,14 @@ from pathlib import Path
 
 from aiohttp import web
 
-from bkctl.admin.http.responses import Handler, json_response, not_serving, read_json_object, wrong_method
+from bkctl.admin.http.responses import (
+    Handler,
+    json_response,
+    not_serving,
+    parse_flag,
+    read_json_object,
+    wrong_method,
+)
 from bkctl.config.bookie import BookieSettings
 from bkctl.config.fields import is_auto, value_as_text
 from bkctl.errors import BadInputError
@@ -171,9 +178,12 @@ def _list_files(current: Path, pattern: str) -> list[tuple[int, str]]:
 
 def _wanted_paths(body: Mapping[str, object], paths: Sequence[Path]) -> list[Path]:
     """Return the indexes that a request selects for compaction. Raises BadInputError for an unknown path."""
-    if _java_text(body.get("entryLocationRocksDBCompact", False)) != "true":
+    if not parse_flag("entryLocationRocksDBCompact", body.get("entryLocationRocksDBCompact", False)):
         return []
-    text = str(body.get("entryLocations") or "").strip()
+    locations = body.get("entryLocations")
+    if not isinstance(locations, str | None):
+        raise BadInputError("entryLocations must be a string of paths, separated by commas")
+    text = (locations or "").strip()
     wanted = [Path(part.strip()) for part in text.split(",")] if text else list(paths)
     if not set(wanted) <= set(paths):
         known = ", ".join(map(str, paths))

@@ -12,7 +12,13 @@ from collections.abc import AsyncIterator
 from aiohttp import web
 
 from bkctl.admin.http.command_runner import CommandRunner
-from bkctl.admin.http.responses import Handler, json_response, stream_json_object, wrong_method
+from bkctl.admin.http.responses import (
+    Handler,
+    json_response,
+    query_parameter,
+    stream_json_object,
+    wrong_method,
+)
 from bkctl.client.factory import open_store
 from bkctl.client.reader import LedgerReader
 from bkctl.errors import NoSuchLedgerOnMetadataServerError
@@ -94,7 +100,8 @@ async def _members(reader: LedgerReader, first: int, last: int, page: int) -> As
 
 def _number(request: web.Request, key: str, default: int) -> int:
     """Parse a query parameter as -1 or a non-negative Java long. Raises HTTPBadRequest (400) otherwise."""
-    text = request.query.get(key, str(default))
+    if (text := query_parameter(request, key)) is None:
+        return default
     digits = text.removeprefix("-")
     if not (digits.isdecimal() and text.isascii() and len(digits) < 20 and -1 <= int(text) < 1 << 63):
         raise web.HTTPBadRequest(text=f"{key} is not a valid number: {text[:40]}")

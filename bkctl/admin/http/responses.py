@@ -60,12 +60,28 @@ async def read_json_object(request: web.Request) -> Mapping[str, Any]:
 
 async def read_json_flags(request: web.Request) -> Mapping[str, bool]:
     """Return the members of the JSON body. Raises HTTPBadRequest (400) unless all of them are booleans."""
-    found: dict[str, bool] = {}
-    for key, value in (await read_json_object(request)).items():
-        if str(value).lower() not in ("true", "false"):
-            raise web.HTTPBadRequest(text=f"{key[:40]} is neither true nor false")
-        found[key] = str(value).lower() == "true"
-    return found
+    return {key: parse_flag(key, value) for key, value in (await read_json_object(request)).items()}
+
+
+def parse_flag(key: str, value: object) -> bool:
+    """Return a boolean, which may be written as a string. Raises HTTPBadRequest (400) for other values."""
+    if str(value).lower() not in ("true", "false"):
+        raise web.HTTPBadRequest(text=f"{key[:40]} is neither true nor false")
+    return str(value).lower() == "true"
+
+
+def reject_unknown_fields(body: Mapping[str, object], *known: str) -> None:
+    """Raise HTTPBadRequest (400) if the body has a field that is not `known`."""
+    for key in body:
+        if key not in known:
+            raise web.HTTPBadRequest(text=f"unknown field {key[:40]!r}; use only {' and '.join(known)}")
+
+
+def query_parameter(request: web.Request, key: str) -> str | None:
+    """Return a query parameter, or None. Raises HTTPBadRequest (400) if it has several different values."""
+    if len(set(request.query.getall(key, ()))) > 1:
+        raise web.HTTPBadRequest(text=f"{key} has several values; give only one")
+    return request.query.get(key)
 
 
 async def stream_json_object(

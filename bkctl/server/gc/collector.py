@@ -287,8 +287,7 @@ class GarbageCollector:
         """Search for deleted ledgers, and start the work that follows from that. Grace periods apply."""
         await self._searches.run()
         self._start_sweeps()
-        if not self._moved_searches.is_running and self._is_moved_search_due():
-            self._moved_searches.start()
+        self._start_due_moved_search()
         if (
             self.policy.moved_interval_s > 0
             and not self._copy_polls.is_running
@@ -317,9 +316,12 @@ class GarbageCollector:
         is_due = since_s >= planner.moved_interval_s(self.policy, self._pressed_disks(), took_s, backoff)
         return Scope.EXPIRED if is_due else Scope.NONE
 
-    def _is_moved_search_due(self) -> bool:
+    def _start_due_moved_search(self) -> None:
+        if self._moved_searches.is_running:
+            return
         has_pressure = any(disk.pressure for disk in self._pressed_disks())
-        return self._moved.is_due(self._scheduled_moved_scope(), needs_report=has_pressure)
+        if self._moved.is_due(self._scheduled_moved_scope(), needs_report=has_pressure):
+            self._moved_searches.start()
 
     def _retry_soon(self) -> None:
         if self._retry_at_s == math.inf:
@@ -408,11 +410,18 @@ class GarbageCollector:
         return True
 
     async def run_next(
-        self, *, minor: bool = False, major: bool = False, force: bool = False, keeps_deleted: bool = False
+        self,
+        *,
+        minor: bool = False,
+        major: bool = False,
+        force: bool = False,
+        keeps_deleted: bool = False,
+        keeps_moved: bool = False,
     ) -> None:
         """Run a collection that includes the moved replicas, after the request in progress, if any.
 
-        It ends all grace periods, or with `keeps_deleted` only those of the moved replicas.
+        It ends all grace periods, or with `keeps_deleted` only those of the moved replicas. With
+        `keeps_moved`, the moved replicas stay on their schedule.
 
         `force` requests both kinds of compaction, of which major is preferred. A requested compaction also
         runs on a full disk, as far as its output fits, but not after `pause`.
@@ -424,7 +433,10 @@ class GarbageCollector:
             self._deleted.requested = Scope.EXPIRED if keeps_deleted else Scope.ALL
             await self._searches.run()
             if not self._shared.attempts.errors.get((_LEDGERS, "deleted")):
-                await self._await_moved_search()
+                if keeps_moved:
+                    self._start_due_moved_search()
+                else:
+                    await self._await_moved_search()
             self._shared.attempts.has_garbage |= force
             requests = (worker.collect_on_request(kinds, force=force) for worker in self._online_workers)
             obstacles = await asyncio.gather(*requests)

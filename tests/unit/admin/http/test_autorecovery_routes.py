@@ -110,9 +110,9 @@ async def test_bookies_are_recovered_and_removed_by_commands(tmp_path: Path) -> 
             assert (await remove("PUT", '{"bookie_src": "b1:3181"}'))[:2] == done
             assert (await remove("PUT", '{"bookie_src": "b1:3181"}'))[0] == 503
     assert sent[:3] == [
-        "shell recover -f -- b1:3181,b2",
+        "shell recover -f -- b1:3181",
         "shell recover -f -d -- b1:3181",
-        "bookie decommission --yes -- b1:3181",
+        "bookie decommission --yes --if-down --keep-cookie -- b1:3181",
     ]
 
 
