@@ -16,7 +16,7 @@ from typer.core import TyperCommand, TyperGroup
 
 from bkctl import __version__
 from bkctl.cli.conventions import apply_conventions
-from bkctl.cli.option_checks import WORDS_KEY
+from bkctl.cli.option_checks import record_words
 from bkctl.cli.option_groups import expand_option_groups
 from bkctl.cli.options import END_OF_INHERITED, add_shared_options
 from bkctl.cli.summaries import SCRIPT, SUMMARIES
@@ -75,11 +75,23 @@ class HelpContext(click.Context):
         return help_page(self)
 
 
+class BkctlCommand(TyperCommand):
+    """The class of every command. A subclass that translates flags passes the result to `parse_args`."""
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        record_words(ctx, args)
+        return super().parse_args(ctx, args)
+
+
 class BkctlGroup(TyperGroup):
     """A group that accepts aliases such as `ls` and `rm`, and suggests the closest match for a typo."""
 
     context_class = HelpContext
     path: tuple[str, ...] = ()  # the group's words after `bkctl`
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        record_words(ctx, args)
+        return super().parse_args(ctx, args)
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
         return self.load(resolve_alias(" ".join(self.path), cmd_name, self.list_commands(ctx)))
@@ -93,7 +105,6 @@ class BkctlGroup(TyperGroup):
         name = args[0]
         command = self.get_command(ctx, name)
         if command is not None:
-            ctx.meta[WORDS_KEY] = args[1:]
             return command.name, command, args[1:]
         if name == "help":  # like `git help commit`
             if args[1:]:
@@ -206,7 +217,7 @@ class CommandGroup:
         self._panels = {name: title for title, names in (panels or {}).items() for name in names}
         self._makers: dict[str, _LazyCommand] = {}
 
-    def command(self, name: str, cls: type[TyperCommand] | None = None) -> Callable[[Function], Function]:
+    def command(self, name: str, cls: type[BkctlCommand] | None = None) -> Callable[[Function], Function]:
         """Register the decorated function as the command `name`, optionally with a class of its own."""
 
         def keep(function: Function) -> Function:
@@ -236,7 +247,7 @@ class CommandGroup:
         return LazyGroup({name: self._makers[name] for name in names}, self._panels, help=self._summary)
 
 
-def _command_of(function: Callable[..., Any], cls: type[TyperCommand] | None = None) -> click.Command:
+def _command_of(function: Callable[..., Any], cls: type[BkctlCommand] | None = None) -> click.Command:
     app = single_command()
     app.command(cls=cls)(function)
     return _build(app)
@@ -246,6 +257,8 @@ def _build(app: typer.Typer) -> click.Command:
     for command in app.registered_commands:
         assert command.callback is not None
         command.callback = expand_option_groups(command.callback)
+        if command.cls is TyperCommand:  # Typer's default
+            command.cls = BkctlCommand
     return typer.main.get_command(app)
 
 

@@ -12,7 +12,7 @@ import click
 
 from bkctl.cli.audit import note_change, note_cluster
 from bkctl.cli.confirm import note, require_target_writable
-from bkctl.cli.option_warnings import is_change
+from bkctl.cli.option_warnings import is_change, reject_empty_values
 from bkctl.cli.options import GlobalOptions, command_line, global_options
 from bkctl.cli.traits import assert_declared, traits_of
 from bkctl.config.contexts import (
@@ -213,8 +213,9 @@ def metadata_uri_to_change(*, stored: bool = True) -> str:
     store is not writable. The command therefore fails before it prompts or does part of its work.
     """
     assert_declared("--read-only")
+    reject_empty_values()  # a reading command may commit a subscriber
     context = _chosen()
-    _require_no_fallback(context.failed_selection)  # a reading command may commit a subscriber
+    _require_no_fallback(context.failed_selection)
     require_target_writable()
     if stored:  # the store then refuses to open during a Pulsar metadata migration
         global_options().changes_metadata = True

@@ -13,6 +13,7 @@ from bkctl.cli.event_loop import command_loop, run
 from bkctl.cli.name_lists import accept_name_lists
 from bkctl.cli.next_steps import explain_unreachable
 from bkctl.cli.option_checks import check_options
+from bkctl.cli.option_warnings import warning_of_empty_values
 from bkctl.cli.options import (
     NO_HEADERS,
     QUERY,
@@ -119,7 +120,7 @@ def _add_checks(command: click.Command, name: str) -> None:
                     raise BadInputError(f"--query needs the complete result; leave out --{endless}")
             prepare_query(options)
         check_options(name, arguments)
-        with command_loop(), explain_unreachable(name):
+        with warning_of_empty_values(), command_loop(), explain_unreachable(name):
             return callback(**arguments)
 
     command.callback = invoke

@@ -1,35 +1,47 @@
 """Checks the options of a command before it runs, so that no usage error follows a change."""
 
 from collections import Counter
-from collections.abc import Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Collection, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
 import click
 
 from bkctl.cli.confirm import note
 from bkctl.cli.ignored_options import find_ignored, why_inapplicable
-from bkctl.cli.option_warnings import begin_change, given_options, name_of, warn_ambiguous, warn_ignored
+from bkctl.cli.option_warnings import (
+    begin_change,
+    given_options,
+    name_of,
+    reject_empty_values,
+    warn_ambiguous,
+    warn_ignored,
+)
 from bkctl.cli.options import global_options, is_dry_run
 from bkctl.cli.traits import Traits, traits_of
 
 if TYPE_CHECKING:
     from bkctl.cli.render import Column
 
-WORDS_KEY = "bkctl.words"  # in `click.Context.meta`: the words after the command's name
+_WORDS_KEY = "bkctl.words"  # in `click.Context.meta`: the words that each context has parsed
 
 _SELECTING = ("--filter", "--limit", "--query")
+
+
+def record_words(context: click.Context, words: Sequence[str]) -> None:
+    """Keep the words that a command or group is about to parse, for `check_options`."""
+    context.meta.setdefault(_WORDS_KEY, {})[context] = tuple(words)
 
 
 def check_options(command: str, arguments: Mapping[str, Any]) -> None:
     """Validate the options of the running command, and warn about those without their apparent effect.
 
-    Raises BadInputError, or RefusedError if the user does not want to continue after a warning.
+    Raises BadInputError or click.UsageError, and RefusedError if the user stops after a warning.
     """
     context = click.get_current_context()
     traits = traits_of(context.command)
     changes = traits.changes and traits.changes_if(arguments)
     ignored = _ignored_options(context, command, traits)
+    _check_empty_values(context, ignored, changes=bool(changes))
     options = global_options()
     names_columns = (options.columns or options.sort or options.filters) and "--columns" not in ignored
     if changes and names_columns and (columns := _result_columns(context, command, traits)):
@@ -50,6 +62,39 @@ def check_columns(columns: "Sequence[Column]") -> None:
     from bkctl.cli.render import check_row_options
 
     check_row_options(columns, global_options())
+
+
+def _check_empty_values(context: click.Context, ignored: Collection[str], *, changes: bool) -> None:
+    values = _given_values(context)
+    if not values and not any(parameter.envvar for parameter in context.command.params):
+        return
+    from bkctl.cli.empty_values import find_empty_values, warn_of_empty_items
+
+    global_options().empty_values = find_empty_values(values, ignored)
+    if changes:
+        reject_empty_values()
+        warn_of_empty_items(values)
+
+
+def _parse_again(context: click.Context) -> tuple[dict[str, Any], list[click.Parameter]]:
+    """Return the unconverted values by name, and the parameters in the order of their occurrences."""
+    words = list(context.meta[_WORDS_KEY][context])
+    by_name, _, parameters = context.command.make_parser(context).parse_args(words)
+    return by_name, parameters
+
+
+def _given_values(context: click.Context | None) -> dict[click.Parameter, list[str]]:
+    """Return the unconverted words of each parameter on the command line, also before the command's name."""
+    if context is None:
+        return {}
+    values = _given_values(context.parent)
+    by_name, parameters = _parse_again(context)
+    for parameter in parameters:
+        value = by_name.get(parameter.name or "")
+        if isinstance(value, str | list | tuple):
+            words = [value] if isinstance(value, str) else value
+            values[parameter] = [word for word in words if isinstance(word, str)]
+    return values
 
 
 def _ignored_options(context: click.Context, command: str, traits: Traits) -> dict[str, str]:
@@ -93,13 +138,11 @@ def _warn_of_selection(traits: Traits) -> None:
 
 def _warn_of_repetitions(context: click.Context) -> None:
     """Warn if a value replaces an earlier one. Options such as -o and -u may override those of an alias."""
-    with suppress(click.UsageError):  # some commands first translate the flags of Apache BookKeeper
-        _, _, parameters = context.command.make_parser(context).parse_args(list(context.meta[WORDS_KEY]))
-        for parameter, count in Counter(parameters).items():
-            if count == 1:
-                continue
-            from bkctl.cli.parameters import takes_value
+    for parameter, count in Counter(_parse_again(context)[1]).items():
+        if count == 1:
+            continue
+        from bkctl.cli.parameters import takes_value
 
-            is_checked = parameter.expose_value or parameter.name in ("columns", "sort", "query")
-            if is_checked and takes_value(parameter) and not parameter.multiple:
-                note(f"warning: {name_of(parameter)} is given {count} times, but only the last value counts")
+        is_checked = parameter.expose_value or parameter.name in ("columns", "sort", "query")
+        if is_checked and takes_value(parameter) and not parameter.multiple:
+            note(f"warning: {name_of(parameter)} is given {count} times, but only the last value counts")

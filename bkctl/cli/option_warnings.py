@@ -1,18 +1,23 @@
 """Warns about options that have no effect, and about input that may not mean what the user intends.
 
-Both are accepted, because released scripts may contain them.
+Both are accepted, because released scripts may contain them. Only an empty value ends a change.
 """
 
 import logging
 import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 
 import click
 
 from bkctl.cli import confirm
 from bkctl.cli.options import global_options
+from bkctl.errors import BadInputError
 from bkctl.runtime.log_format import message_line
 from bkctl.runtime.text import one_line
+
+NAMES_CLUSTER = ("--metadata-uri", "--context")
 
 _KEY = "bkctl.warnings"  # in `click.Context.meta`, which all contexts of a command line share
 
@@ -42,7 +47,7 @@ def name_of(parameter: click.Parameter) -> str:
     """Return the long spelling of an option, or the placeholder of an argument, such as BOOKIE."""
     if isinstance(parameter, click.Option):
         return max(parameter.opts, key=len)
-    return parameter.human_readable_name.strip("[].")
+    return parameter.human_readable_name.strip("[].").partition("[")[0]
 
 
 def given_options() -> frozenset[str]:
@@ -75,6 +80,28 @@ def warn_ambiguous(text: str, *, topic: str = "", asks: bool = True) -> None:
         sys.stderr.write(message_line(sys.stderr, logging.WARNING, one_line(f"warning: {text}")))
         _warnings().needs_confirmation |= asks
         _confirm_if_needed()
+
+
+def reject_empty_values() -> None:
+    """Raise click.UsageError if the running command, which is about to make a change, has an empty value."""
+    if empty := global_options().empty_values:
+        message = f"nothing was changed, because {empty[0]} is empty; give it a value, or leave it out"
+        raise click.UsageError(message, click.get_current_context())
+
+
+@contextmanager
+def warning_of_empty_values() -> Iterator[None]:
+    """Run a command, and then warn about its empty values, unless it has rejected its input itself."""
+    options = global_options()
+    try:
+        yield
+    except (BadInputError, click.UsageError):
+        options.empty_values = ()
+        raise
+    finally:
+        for name in options.empty_values:
+            if name not in NAMES_CLUSTER:  # the selection warns of these, and names the cluster that is read
+                confirm.note(f"warning: {name} is empty; give it a value, or leave it out")
 
 
 def begin_change() -> None:

@@ -112,6 +112,23 @@ def optional(rule: Rule, default: object = None) -> Rule:
     return Rule(rule.expected, lambda value: default if value is None else rule.convert(value))
 
 
+def unless_empty(rule: Rule, default: object) -> Rule:
+    """Return a rule for a selection, which must not fall back to its default because it is empty or blank.
+
+    None and the object `default` itself stand for the default.
+    """
+
+    def convert(value: object) -> object:
+        if value is None or value is default:
+            return default
+        converted = rule.convert(value)
+        if not (converted.strip() if isinstance(converted, str) else converted):
+            raise _MismatchError(value, "an empty one; leave it out or pass None to get the default")
+        return converted
+
+    return Rule(rule.expected, convert)
+
+
 def one_of(*rules: Rule) -> Rule:
     """Return a rule that applies the first of `rules` that accepts the value."""
 

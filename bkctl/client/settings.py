@@ -14,6 +14,7 @@ from bkctl.client.arguments import (
     number,
     one_of,
     optional,
+    unless_empty,
     whole_limit,
 )
 from bkctl.config.security import AccessSettings
@@ -38,6 +39,16 @@ _DISABLED_BY_ZERO = (
 # An Apache BookKeeper bookie queues 10,000 adds per thread from all clients (maxPendingAddRequestsPerThread)
 # and rejects further ones. After a stall or an ensemble change, all outstanding adds arrive at once.
 _OUTSTANDING_ENTRIES = 5_000
+
+
+class _AnyCluster(str):
+    """The default of `instance_id`. It equals "", but differs from a caller's empty string by identity."""
+
+    def __reduce__(self) -> str:
+        return "_ANY_CLUSTER"  # so that copies and pickles of the settings keep this object
+
+
+_ANY_CLUSTER = _AnyCluster()
 
 
 @dataclass(frozen=True, slots=True)
@@ -187,8 +198,11 @@ class ClientSettings(AccessSettings):
 
     0 disables this, and so do `delay_ensemble_change` and `ensemble_changes_max`.
     """
-    instance_id: str = field(default="", kw_only=True)
-    """The instance id of the intended cluster. Connecting to another one raises `WrongClusterError`."""
+    instance_id: str = field(default=_ANY_CLUSTER, kw_only=True)
+    """The instance id of the intended cluster. Connecting to another one raises `WrongClusterError`.
+
+    An empty string, as from an unset variable, is rejected. To accept any cluster, leave it out or pass None.
+    """
 
     def __post_init__(self) -> None:
         check_fields(self, **_RULES)
@@ -226,4 +240,5 @@ _RULES = {
         _FINITE, number("a finite positive number", lambda n: 0 < n < math.inf).then(whole_limit)
     ),
     "ensemble_changes_max": optional(_LIMIT_OR_ZERO),
+    "instance_id": unless_empty(TEXT, _ANY_CLUSTER),
 }

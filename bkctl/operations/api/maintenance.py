@@ -3,7 +3,7 @@
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from typing import TYPE_CHECKING
 
-from bkctl.client.arguments import POSITIVE, checked, number
+from bkctl.client.arguments import POSITIVE, TEXT, checked, list_of, number, unless_empty
 from bkctl.errors import RefusedError
 from bkctl.operations.api.base import AdminBase, changing
 from bkctl.operations.api.declaration import unless_raised
@@ -133,6 +133,7 @@ class MaintenanceOperations(AdminBase):
 
         return await list_maintenance(self._store)
 
+    @checked(bookies=unless_empty(list_of(TEXT), ()))
     async def plan_rolling_restart(
         self,
         restart: str | Callable[[BookieId], Awaitable[object]],
@@ -150,6 +151,7 @@ class MaintenanceOperations(AdminBase):
             restart: A command with `{bookie}`, `{host}`, `{short_host}` or `{port}`, which runs without a
                 shell, or a coroutine function that takes the bookie id.
             bookies: The bookies in their order; by default all registered ones. The auditor's is moved last.
+                An empty list is rejected, so that a search without results cannot restart all bookies.
             resume: Resume an unfinished rolling restart even if it is older or had another command.
             start_over: Discard an unfinished rolling restart.
             progress: Receives warnings.

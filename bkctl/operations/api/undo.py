@@ -3,7 +3,7 @@
 from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
-from bkctl.client.arguments import checked
+from bkctl.client.arguments import NON_NEGATIVE_INT, checked, list_of, unless_empty
 from bkctl.operations.api.base import AdminBase, ledger_id_list, undoable
 from bkctl.operations.files import FilePath
 from bkctl.operations.progress import ProgressCallback
@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from bkctl.operations.metadata.undo_records import UndoRecord
 
 
-@checked()
+@checked(ledger_ids=unless_empty(list_of(NON_NEGATIVE_INT), ()))
 class UndoOperations(AdminBase):
     """Operations for the undo log."""
 
@@ -75,7 +75,8 @@ class UndoOperations(AdminBase):
 
         Args:
             record: A record, its name, or the path of an undo file.
-            ledger_ids: Limits the undo to these ledgers. By default, the whole record is reverted.
+            ledger_ids: Limits the undo to these ledgers. By default, the whole record is reverted. An empty
+                list is rejected.
             progress: Receives progress events.
 
         Returns:

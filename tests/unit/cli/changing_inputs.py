@@ -48,6 +48,45 @@ VALID = {
     **{name: row.words for name, row in ROWS.items()},
 }
 
+_ON_FILES = (
+    "convert-to-db-storage",
+    "convert-to-interleaved-storage",
+    "rebuild-db-ledger-locations-index",
+    "rebuild-db-ledgers-index",
+    "regenerate-interleaved-storage-index-file -ledgerIds 1",
+)
+_OF_BOOKIE = (
+    *_ON_FILES,
+    "bookieformat -n -f",
+    "bookiesanity",
+    "updatecookie -d force",
+    "updateledgers -b ip",
+)
+_OF_CLUSTER = (
+    "autorecovery -d",
+    "cookie_create f -cf {work}/f.cookie",
+    "cookie_delete f",
+    "cookie_update f -cf {work}/f.cookie",
+    "decommissionbookie -bookieid f",
+    "deleteledger -l 1 -f",
+    "forceauditchecks -calc",
+    "initnewcluster",
+    "ledgermetadata -l 1 -restorefromfile {work}/1.dump",
+    "lostbookierecoverydelay -s 1",
+    "metaformat -n -f",
+    "nukeexistingcluster -p /ledgers -f",
+    "readledger -l 1 -r",
+    "recover f -f",
+    "simpletest",
+    "triggeraudit",
+    "updateBookieInLedger -sb f -db e",
+)
+# Whole command lines, because -conf precedes the name of a command.
+SHELL_VALID = {
+    **{f"shell {words.split()[0]}": f"shell -conf {{work}}/f.conf {words}" for words in _OF_BOOKIE},
+    **{f"shell {words.split()[0]}": f"shell {words}" for words in _OF_CLUSTER},
+}
+
 NO_CLUSTER = "-u sqlite://{work}/missing.db"
 _PASSWORD = "--password-file {work}/entries"
 _NO_PASSWORD = "--password-file {work}/missing"

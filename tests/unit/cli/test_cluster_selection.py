@@ -33,7 +33,7 @@ from tests.support.forking.process import path_with_bkctl, run_bkctl
 from tests.support.sweeps import sweep
 from tests.unit.cli.changing_commands import ROWS
 from tests.unit.cli.changing_fixtures import cluster, prepare_command  # noqa: F401 # a fixture
-from tests.unit.cli.changing_inputs import VALID
+from tests.unit.cli.changing_inputs import SHELL_VALID, VALID
 from tests.unit.cli.declared_traits import NODES
 
 OPTIONS = ("-u", "-C", "-c")
@@ -60,18 +60,7 @@ LINES = {
     "cluster init": "cluster init",
     "cluster rolling-restart": "cluster rolling-restart --exec true,{{bookie}}",
     "metadata backup": "metadata backup {work}/new.gz",
-    "shell bookieformat": "shell -conf {work}/f.conf bookieformat -n -f",
-    "shell bookiesanity": "shell -conf {work}/f.conf bookiesanity",
-    "shell updatecookie": "shell -conf {work}/f.conf updatecookie -d force",
-    "shell updateledgers": "shell -conf {work}/f.conf updateledgers -b ip",
-    "shell decommissionbookie": "shell decommissionbookie -bookieid f",
-    "shell nukeexistingcluster": "shell nukeexistingcluster -p /ledgers -f",
-    "shell updateBookieInLedger": "shell updateBookieInLedger -sb f -db e",
-    "shell lostbookierecoverydelay": "shell lostbookierecoverydelay -s 1",
-    "shell autorecovery": "shell autorecovery -disable",
-    "shell ledgermetadata": "shell ledgermetadata -l 1 -restorefromfile {work}/1.dump",
-    "shell readledger": "shell readledger -l 1 -r",
-    "shell forceauditchecks": "shell forceauditchecks -calc",
+    **SHELL_VALID,
 }
 
 

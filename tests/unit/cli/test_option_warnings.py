@@ -9,7 +9,7 @@ import click
 import pytest
 
 from bkctl.cli.ignored_options import OUTPUT, RULES
-from bkctl.cli.option_checks import WORDS_KEY, check_options
+from bkctl.cli.option_checks import check_options, record_words
 from bkctl.cli.option_warnings import name_of
 from bkctl.cli.options import INHERITED, SHARED_OPTIONS, GlobalOptions
 from bkctl.cli.traits import traits_of
@@ -31,7 +31,7 @@ def warnings_of(capsys):
         command = _COMMANDS[name]
         own = {name_of(each): each.name for each in command.params if each.expose_value}
         context = click.Context(command, obj=GlobalOptions(given=frozenset(given).difference(own)))
-        context.meta[WORDS_KEY] = []
+        record_words(context, [])
         context.params = dict.fromkeys(own.values(), "value")
         for option in own.keys() & given:
             context.set_parameter_source(own[option], click.core.ParameterSource.COMMANDLINE)

@@ -9,10 +9,9 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import click
 import typer
-from typer.core import TyperCommand
 
 from bkctl.cli import confirm
-from bkctl.cli.app import CommandGroup
+from bkctl.cli.app import BkctlCommand, CommandGroup
 from bkctl.cli.confirm import confirm_option, require_changes_allowed
 from bkctl.cli.context import configure_client_security, metadata_store, metadata_uri
 from bkctl.cli.description import emit_descriptions, emit_sentences
@@ -70,7 +69,7 @@ Confirm = Annotated[str | None, confirm_option("ID", "the bookie id")]
 _FORMAT_COLUMNS = [Column("bookie_id"), Column("emptied"), Column("cookie_deleted")]
 
 
-class _StartCommand(TyperCommand):
+class _StartCommand(BkctlCommand):
     """A command that also accepts the flags of Apache BookKeeper's bookie."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:

@@ -54,7 +54,7 @@ def translate(words: Sequence[str], ctx: click.Context) -> list[str]:
         if name in _SWITCHES:
             found += _SWITCHES[name]
         elif option := _WITH_VALUE.get(name):
-            if not rest:
+            if not rest or (option == _ROOT and not rest[0].strip()):  # the URI would hide an empty root
                 raise click.UsageError(f"option '{word}' requires an argument", ctx)
             values[option] = value = rest.popleft()
             if option == _HTTP_PORT:

@@ -8,7 +8,7 @@ from typing import Annotated, Any
 import typer
 
 from bkctl.cli import quantities
-from bkctl.cli.confirm import preview
+from bkctl.cli.confirm import preview, require_changes_allowed
 from bkctl.cli.context import (
     configure_client_security,
     metadata_store,
@@ -144,10 +144,10 @@ def _resolve_target(
             bookie_id = bookie_id or own
     if bookie_id is None and where is None:
         raise BadInputError("which bookie? name it, or give -c FILE for this machine's bookie")
-    if write:
-        uri = uri or metadata_uri_to_change()
-        if global_options().read_only:
-            metadata_uri_to_change()
+    if write and uri:
+        require_changes_allowed()
+    elif write:
+        uri = metadata_uri_to_change()
     elif ready or where is None:
         uri = uri or metadata_uri()
     else:

@@ -12,9 +12,8 @@ from collections import deque
 from collections.abc import Callable, Sequence
 
 import click
-from typer.core import TyperCommand
 
-from bkctl.cli.app import BkctlGroup
+from bkctl.cli.app import BkctlCommand, BkctlGroup
 from bkctl.cli.commands.shell.log_layout import java_error_text
 from bkctl.cli.commands.shell.text import print_lines
 from bkctl.cli.confirm import note
@@ -29,7 +28,7 @@ _OPTIONAL_VALUES: dict[str, Callable[[str], bool]] = {
 _JOINABLE = frozenset("vqy")  # flags of every bkctl command, which may be joined, as in -vv
 
 
-class ShellCommand(TyperCommand):
+class ShellCommand(BkctlCommand):
     """A command with BookieShell's name and flags. On a terminal, it mentions its native equivalent."""
 
     def normalize(self, ctx: click.Context, args: list[str]) -> list[str]:

@@ -92,6 +92,10 @@ def _use_configured_cluster(*, to_change: bool) -> None:
     from bkctl.config.bookie import load_bookie_settings
 
     options, conf = global_options(), configuration()
+    if conf is None and os.environ.get("BOOKIE_CONF") == "" and inherited_selection(options) is None:
+        if resolve_context(options).is_default:  # here, the variable would precede the current context
+            options.empty_values = tuple(dict.fromkeys((*options.empty_values, "BOOKIE_CONF")))
+        return
     if conf is None or options.client_conf:
         return
     named = shell_settings().conf or options.bookie_conf

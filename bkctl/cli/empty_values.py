@@ -1,0 +1,82 @@
+"""Finds empty values, as from unset shell variables, which must never select a default for a change.
+
+The rule covers every option and argument, except those that this module lists. A command that makes or
+previews a change exits with 2, and a reading command warns. The variables that select a cluster, and the
+selection that a shell passes on, are checked where they are resolved; see `Context.failed_selection`.
+"""
+
+import os
+import re
+from collections.abc import Collection, Iterator, Mapping
+
+import click
+
+from bkctl.cli.option_warnings import NAMES_CLUSTER, given_options, name_of, warn_ambiguous
+
+_MAY_BE_EMPTY = (
+    "--reason", "-password", "-b64password",  # data
+    "--columns", "--sort", "--filter", "--query",  # they affect only the output
+    "--confirm", "--instanceid",  # they are compared with the target, and a mismatch has its own exit code
+)  # fmt: skip
+_SELECTS_CLUSTER = (*NAMES_CLUSTER, "--conf", "-conf")
+_LIST_METAVAR = re.compile("BOOKIE|LEDGER|DIR")  # other values, such as stream names, may contain commas
+
+# `--set KEY=` clears a setting, but these would then name another cluster or directories below /tmp.
+_CLEARED_TARGET = re.compile(
+    r"\s*(metadataServiceUri|zkServers|zkLedgersRootPath|journalDirector(y|ies)|ledgerDirectories)\s*=\s*"
+)
+
+_Values = Mapping[click.Parameter, list[str]]
+
+
+def find_empty_values(values: _Values, ignored: Collection[str]) -> tuple[str, ...]:
+    """Return the names of the options, arguments and variables that are set, but empty.
+
+    Args:
+        values: The unconverted words of each parameter, because an empty path would already have become ".".
+        ignored: The names of the options that have no effect on this command line.
+    """
+    by_name = {name_of(each): (each, words) for each, words in values.items() if name_of(each) not in ignored}
+    empty = [
+        name
+        for name, (parameter, words) in by_name.items()
+        if not _may_be_empty(parameter) and any(_is_empty(parameter, word) for word in words)
+    ]
+    named = by_name.keys() & {*given_options(), "-conf"}  # without those that a shell passes on
+    if named.difference(empty).intersection(_SELECTS_CLUSTER):  # as in -u "" -C prod, which needs no default
+        empty = [name for name in empty if name not in NAMES_CLUSTER]
+    for word in by_name["--set"][1] if "--set" in by_name else ():
+        if cleared := _CLEARED_TARGET.fullmatch(word):
+            empty.append(f"{cleared[1]} in --set")
+    return (*empty, *_empty_variables(by_name))
+
+
+def _may_be_empty(parameter: click.Parameter) -> bool:
+    # `shell` passes "" for a flag whose optional value, such as [force], is omitted.
+    has_optional_value = isinstance(parameter, click.Option) and (parameter.metavar or "").startswith("[")
+    return has_optional_value or name_of(parameter) in _MAY_BE_EMPTY
+
+
+def _is_list(parameter: click.Parameter) -> bool:
+    return bool(_LIST_METAVAR.search(parameter.metavar or ""))
+
+
+def _is_empty(parameter: click.Parameter, word: str) -> bool:
+    return not (word.replace(",", "") if _is_list(parameter) else word).strip()
+
+
+def _empty_variables(given: Collection[str]) -> Iterator[str]:
+    """Yield the empty variables of the options that are not given. Click takes them for unset."""
+    for parameter in click.get_current_context().command.params:
+        variable = parameter.envvar
+        if not isinstance(variable, str) or variable not in os.environ or name_of(parameter) in given:
+            continue
+        if not _may_be_empty(parameter) and _is_empty(parameter, os.environ[variable]):
+            yield variable
+
+
+def warn_of_empty_items(values: _Values) -> None:
+    """Warn about a list such as `a,,b`. It selects no default, but fewer targets than were meant."""
+    for parameter, words in values.items():
+        if _is_list(parameter) and any(",," in word for word in words):
+            warn_ambiguous(f"{name_of(parameter)} has an empty item, which is skipped")
