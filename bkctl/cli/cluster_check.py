@@ -11,7 +11,6 @@ from bkctl.cli.confirm import note
 from bkctl.cli.option_warnings import is_change, warn_ambiguous
 from bkctl.cli.options import GlobalOptions, global_options
 from bkctl.config.contexts import Context, find_protection, select_context, selection_of_parent
-from bkctl.config.instances import known_cluster
 from bkctl.errors import BkctlError, RefusedError, WrongClusterError
 from bkctl.formats.service_uri import is_same_address
 from bkctl.metadata.identity import ClusterCheck
@@ -21,7 +20,7 @@ class CommandCheck(ClusterCheck):
     """The check of the cluster that the running command has selected."""
 
     def __init__(self, selected: Context, options: GlobalOptions) -> None:
-        super().__init__(selected)
+        super().__init__(selected, stores=not options.dry_run)
         self._options = options
 
     def verify(self, found: str) -> None:
@@ -34,15 +33,7 @@ class CommandCheck(ClusterCheck):
             if is_change() or options.changes_cluster or options.rejects_other_cluster:
                 raise
             self.warn(str(error))
-        if not options.changes_cluster:
-            return
-        if name := selected.pin.context:
-            if not known_cluster(name, selected.metadata_uri).enforced:
-                self.warn(
-                    f"context '{name}' would not reject another cluster at its address; to tie it to this"
-                    f" one: bkctl context accept {name} {found}"
-                )
-        elif not selected.pin.ignores_protection:
+        if options.changes_cluster and not (selected.pin.context or selected.pin.ignores_protection):
             require_unprotected(found, selected.metadata_uri)
 
     def warn(self, text: str) -> None:
@@ -70,20 +61,11 @@ def require_unprotected(instance_id: str, uri: str = "") -> None:
     except (BkctlError, OSError) as error:  # a command without a context must not depend on these files
         note(f"warning: cannot check whether a context protects this cluster: {error}")
         return
-    if protection is None:
-        return
-    name = protection.name
-    is_selected = selected is not None and selected.name == name
-    if (is_selected and not options.metadata_uri) or known_cluster(name, protection.metadata_uri).enforced:
+    if protection is not None:
         raise RefusedError(
-            f"this cluster is read-only here, because context '{name}' protects it; nothing was changed; to"
-            " change it, select a context that was added without --protect"
+            f"this cluster is read-only here, because context '{protection.name}' protects it; nothing was"
+            " changed; to change it, select a context that was added without --protect"
         )
-    warn_ambiguous(
-        f"this is the cluster of the protected context '{name}'; to reject such changes:"
-        f" bkctl context accept {name} {instance_id}",
-        asks=False,
-    )
 
 
 def require_unprotected_directories(directories: Iterable[Path]) -> None:

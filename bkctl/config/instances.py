@@ -25,7 +25,7 @@ class KnownCluster(NamedTuple):
     Attributes:
         metadata_uri: The URI that the context had when the id was stored.
         instance_id: Empty until the cluster has been reached.
-        enforced: False if another cluster causes only a warning, as for a context of an earlier release.
+        enforced: False until the first use, if the context is from an earlier release or its URI was edited.
     """
 
     metadata_uri: str = ""
@@ -65,7 +65,10 @@ def instances_path() -> Path:
 def known_cluster(name: str, metadata_uri: str) -> KnownCluster:
     """Return the cluster of a context. Its id is not enforced if an editor has changed the context's URI."""
     known = _read(instances_path(), KnownCluster).get(name, KnownCluster(metadata_uri))
-    return known if known.metadata_uri == metadata_uri else known._replace(enforced=False)
+    if known.metadata_uri != metadata_uri:
+        return known._replace(enforced=False)
+    # Version 0.7.0 stored the id of an earlier release's context without enforcing it.
+    return known._replace(enforced=known.enforced or bool(known.instance_id))
 
 
 def edit_known_clusters() -> contextlib.AbstractContextManager[dict[str, KnownCluster]]:

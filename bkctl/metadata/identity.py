@@ -68,10 +68,13 @@ def require_same_cluster(expected: str | None, found: str | None, subject: str, 
 
 
 class ClusterCheck:
-    """Compares the clusters that sessions reach with the selected one, and stores what a context learns."""
+    """Compares the clusters that sessions reach with the selected one, and stores what a context learns.
 
-    def __init__(self, selected: Context) -> None:
-        self.selected = selected
+    A context without an id belongs to the first cluster that it reaches. Nothing is stored unless `stores`.
+    """
+
+    def __init__(self, selected: Context, *, stores: bool = True) -> None:
+        self.selected, self._stores = selected, stores
 
     def verify(self, found: str) -> None:
         """Raise WrongClusterError unless the selection may work on the cluster `found`."""
@@ -106,24 +109,39 @@ class ClusterCheck:
         name, uri = self.selected.pin.context, self.selected.metadata_uri
         known = known_cluster(name, uri)
         try:
-            if known.instance_id:
+            if known.enforced and known.instance_id:
                 self._compare(known.instance_id, found)
-            else:
+            elif found not in lineage_of(known.instance_id):
                 self._require_unprotected(found)
         except WrongClusterError as error:
-            if not known.enforced:
+            if not known.enforced:  # earlier releases allowed such a context beside a protected one
                 self.warn(str(error))
             elif not self.selected.pin.instance_id:  # a shell keeps its cluster if the context changes
                 raise
             return
+        if not self._stores:
+            return
         with _unless_unwritable():
-            if known.instance_id != found:
-                with edit_known_clusters() as clusters:
-                    if known_cluster(name, uri) == known and known.metadata_uri == uri:
-                        clusters[name] = KnownCluster(uri, found, known.enforced)
+            if known != KnownCluster(uri, found, enforced=True) and not self._store(known, found):
+                self._update_context(found)  # compare with the id that another command has just stored
+                return
             replacement = read_replacements().get(found)
             if replacement is not None and not is_same_address(replacement.metadata_uri, uri):
                 record_replacement(found, None)  # only a restored copy of this cluster was replaced
+
+    def _store(self, known: KnownCluster, found: str) -> bool:
+        """Tie the context to a cluster. Return False if its entry has changed since `known` was read."""
+        name, uri = self.selected.pin.context, self.selected.metadata_uri
+        current = read_contexts().by_name.get(name)
+        if current is None or current.metadata_uri != uri:  # a shell has outlived its context
+            return True
+        with edit_known_clusters() as clusters:
+            if known_cluster(name, uri) != known:
+                return False
+            clusters[name] = KnownCluster(uri, found, enforced=True)
+        if known.instance_id and found not in lineage_of(known.instance_id):
+            self.warn(f"context '{name}' has a new URI, and now belongs to the cluster {found}")
+        return True
 
     def _require_unprotected(self, found: str) -> None:
         """Keep a context that has never reached its cluster from adopting a protected one."""

@@ -211,7 +211,7 @@ def accept_context(
     `bkctl context accept staging`
 
     A context rejects changes to any other cluster than its own. Use this command if the cluster was recreated
-    on another machine or without bkctl, and once for a context of an earlier release, which only warns.
+    on another machine or without bkctl.
     """
     from bkctl.cli.event_loop import run
     from bkctl.client.factory import fetch_instance_id

@@ -7,8 +7,12 @@ import pytest
 
 from bkctl.cli.local_context import adopt_local_cluster
 from bkctl.cli.shared.health_mutes import mutes_path
-from bkctl.config.instances import instances_path
+from bkctl.config.contexts import accept_cluster, contexts_path, select_context
+from bkctl.config.instances import edit_known_clusters, instances_path, known_cluster
+from bkctl.config.json_file import write_object
+from bkctl.errors import WrongClusterError
 from bkctl.localcluster.state import ClusterState, write_state
+from bkctl.metadata.identity import ClusterCheck
 from bkctl.operations import BlockingBookKeeperAdmin
 
 CHANGE = "autorecovery delay 5"
@@ -131,11 +135,93 @@ def test_an_unprotected_context_may_change_a_protected_cluster(site):
     assert site.run(f"-u {{tunnel}} {CHANGE}").code == 4
 
 
-def test_the_protection_of_an_earlier_release_warns_about_a_change_by_uri(site):
-    site.done("context add prod {a} --protect")
-    instances_path().unlink()
-    assert "protected context 'prod'" in site.done(f"-u {{a}} {CHANGE}").err
+def write_old_contexts(site, **contexts):
+    """Write contexts as 0.6.0 did, without instance ids. Each is a pair of a cluster and its protection."""
+    entries = {
+        name: {"metadata_uri": site.uris[at], "read_only": flag} for name, (at, flag) in contexts.items()
+    }
+    contexts_path().parent.mkdir(parents=True, exist_ok=True)
+    write_object(contexts_path(), {"current": next(iter(contexts)), "contexts": entries})
+
+
+@pytest.mark.parametrize("first_use", ["ledger list", CHANGE, "repl -e 'ledger list'", "library"])
+def test_a_context_of_an_earlier_release_belongs_to_the_cluster_of_its_first_use(site, first_use):
+    write_old_contexts(site, old=("tunnel", False))
+    before = contexts_path().read_bytes()
+    if first_use == "library":
+        BlockingBookKeeperAdmin(context="old").close()
+    else:
+        assert "warning" not in site.done(first_use).err
+    site.forward_to("b")
+    assert (site.run(CHANGE).code, contexts_path().read_bytes()) == (4, before)
+    with pytest.raises(WrongClusterError):
+        BlockingBookKeeperAdmin(context="old")
+
+
+def test_an_id_that_the_previous_release_stored_for_an_old_context_is_enforced(site):
+    write_old_contexts(site, old=("tunnel", False))
+    entry = {"metadata_uri": site.uris["tunnel"], "instance_id": site.id_of("b"), "enforced": False}
+    write_object(instances_path(), {"old": entry})
     assert site.run(CHANGE).code == 4
+
+
+def test_a_dry_run_and_a_completion_store_no_id(site):
+    write_old_contexts(site, old=("tunnel", False))
+    site.done(f"{CHANGE} --dry-run")
+    site.done("__values ledgers bkctl ledger show")
+    assert not instances_path().exists()
+
+
+def test_a_context_works_if_its_id_cannot_be_stored(site, caplog):
+    write_old_contexts(site, old=("a", False))
+    instances_path().with_suffix(".lock").mkdir()  # unlike a permission, this also stops root
+    result = site.done("cluster info -o name")
+    assert (result.out, "was not saved" in result.err + caplog.text) == (f"{site.id_of('a')}\n", True)
+    site.done(CHANGE)
+
+
+def test_of_two_concurrent_first_uses_only_one_cluster_is_changed(site, monkeypatch):
+    def let_the_other_command_win():
+        accept_cluster("old", site.uris["tunnel"], other_id)
+        return edit_known_clusters()
+
+    write_old_contexts(site, old=("tunnel", False))
+    other_id = site.id_of("b")
+    monkeypatch.setattr("bkctl.metadata.identity.edit_known_clusters", let_the_other_command_win)
+    assert site.run(CHANGE).code == 4
+    assert known_cluster("old", site.uris["tunnel"]).instance_id == other_id
+
+
+def test_a_context_whose_uri_was_edited_belongs_to_the_cluster_of_its_next_use(site):
+    site.done("context add edited {b}")
+    write_old_contexts(site, edited=("tunnel", False))
+    assert f"now belongs to the cluster {site.id_of('a')}" in site.done(CHANGE).err
+    site.forward_to("b")
+    assert site.run(CHANGE).code == 4
+
+
+def test_a_shell_does_not_store_an_id_for_a_context_that_was_replaced(site):
+    site.done("context add moved {a}")
+    of_shell = select_context(None, "moved")
+    site.done("context add moved {b} --replace")
+    ClusterCheck(of_shell).verify(site.id_of("a"))
+    assert known_cluster("moved", site.uris["b"]) == (site.uris["b"], site.id_of("b"), True)
+
+
+def test_the_protection_of_an_earlier_release_applies_before_and_after_its_first_use(site):
+    write_old_contexts(site, prod=("a", True))
+    assert (site.run(f"-u {{a}} {CHANGE}").code, site.run(CHANGE).code) == (4, 4)
+    site.done("ledger list")
+    assert site.run(f"-u {{tunnel}} {CHANGE}").code == 4
+
+
+def test_an_old_context_of_a_protected_cluster_warns_until_it_is_accepted(site):
+    write_old_contexts(site, prod=("a", True), admin=("a", False))
+    site.done("ledger list")
+    assert "bkctl context accept admin" in site.done(f"-C admin {CHANGE}").err
+    site.done(f"-u {{a}} {CHANGE}")
+    site.done("context accept admin")
+    assert "warning" not in site.done(f"-C admin {CHANGE}").err
 
 
 def test_a_protected_local_cluster_is_not_stopped_by_its_directory(site):

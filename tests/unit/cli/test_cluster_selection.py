@@ -424,16 +424,25 @@ def test_every_changing_command_rejects_another_cluster_at_the_address_of_its_co
     [name for name in ON_EXISTING_CLUSTER if traits_of(COMMANDS[name].command).applies("--read-only")],
     every=12,
 )
-def test_every_changing_command_respects_protection_through_another_spelling(two, command):
-    words = two.prepare(command)
+def test_every_changing_command_respects_protection_however_its_cluster_is_selected(two, cluster, command):  # noqa: F811
+    words = [word for word in two.prepare(command) if word != "-u" and "?root=" not in word]
     two.add_context("meant", two.uris["meant"], "--protect")
-    result = two.bkctl("-u", f"{two.uris['meant']}?root=/ledgers", *words)
-    assert (result.code, "context 'meant' protects it" in result.err) == (4, True), result
-    assert two.is_first_store_unchanged()
+    files = cluster.files()
+    results = {"another spelling": two.bkctl("-u", f"{two.uris['meant']}?root=/ledgers", *words)}
+    in_process = traits_of(COMMANDS[command].command).is_operation  # a shell starts a process for the others
+    for way in (*OPTIONS, *DEFAULTS, *(OF_SHELL if in_process else ())):
+        results[way] = two.run(words, {way: "meant"})
+    results["-c beside the current context"] = two.run(words, {"-c": "meant", "current": "meant"})
+    results["-c beside another context"] = two.run(words, {"-c": "meant", "current": "other"})
+    for way, result in results.items():
+        assert (result.code, "is read-only here" in result.err) == (4, True), (way, result)
+    assert (two.is_first_store_unchanged(), cluster.files()) == (True, files)
 
 
 @pytest.mark.parametrize(
-    "command", [name for name in VALID if name.startswith(("index ", "journal ", "bookie format"))]
+    "command",
+    [name for name in VALID if name.startswith(("index ", "journal ", "bookie format"))]
+    + sorted(WITHOUT_STORE & SHELL_VALID.keys()),
 )
 def test_the_files_of_a_protected_cluster_are_protected_whatever_is_selected(two, cluster, command):  # noqa: F811
     if command == "index compact":
@@ -441,8 +450,9 @@ def test_the_files_of_a_protected_cluster_are_protected_whatever_is_selected(two
     two.add_context("meant", two.uris["meant"], "--protect")
     two.share_store()
     before = cluster.files()
-    for dry_run in "", "--dry-run":
-        result = two.run(cluster.words(f"{command} {VALID[command]} {dry_run}"), {"-C": "other"})
+    line = SHELL_VALID.get(command) or f"{command} {VALID[command]}"
+    for dry_run in ("",) if command in SHELL_VALID else ("", "--dry-run"):
+        result = two.run(cluster.words(f"{line} {dry_run}"), {"-C": "other"})
         assert (result.code, "context 'meant' protects it" in result.err) == (4, True), result
     assert cluster.files() == before
 
@@ -458,15 +468,6 @@ def test_another_cluster_can_be_read_with_a_warning_and_changed_once_it_is_accep
     assert two.is_first_store_unchanged()
     lines = f"{shlex.join(DELETE)} || context accept meant another && {shlex.join(DELETE)}"
     assert (two.bkctl("repl", "-C", "meant", "-e", lines).code, two.is_first_store_unchanged()) == (0, False)
-
-
-def test_a_context_of_an_earlier_release_only_warns(two):
-    first = two.bkctl("-C", "meant", "autorecovery", "delay", "5")
-    assert (first.code, "bkctl context accept meant" in first.err) == (0, True)
-    two.redirect()
-    second = two.bkctl("-C", "meant", *DELETE)
-    assert (second.code, "but this cluster is another" in second.err) == (0, True)
-    BlockingBookKeeper(context="meant").close()
 
 
 @pytest.mark.parametrize("way", [*OPTIONS, *DEFAULTS])
