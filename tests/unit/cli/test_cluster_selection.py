@@ -421,7 +421,8 @@ def test_every_changing_command_rejects_another_cluster_at_the_address_of_its_co
 
 @sweep(
     "command",
-    [name for name in ON_EXISTING_CLUSTER if traits_of(COMMANDS[name].command).applies("--read-only")],
+    [name for name in ON_EXISTING_CLUSTER if traits_of(COMMANDS[name].command).applies("--read-only")]
+    + ["bookie layout finalize"],
     every=12,
 )
 def test_every_changing_command_respects_protection_however_its_cluster_is_selected(two, cluster, command):  # noqa: F811
@@ -429,7 +430,7 @@ def test_every_changing_command_respects_protection_however_its_cluster_is_selec
     two.add_context("meant", two.uris["meant"], "--protect")
     files = cluster.files()
     results = {"another spelling": two.bkctl("-u", f"{two.uris['meant']}?root=/ledgers", *words)}
-    in_process = traits_of(COMMANDS[command].command).is_operation  # a shell starts a process for the others
+    in_process = not command.startswith("bench")  # a shell starts a process for a load generator
     for way in (*OPTIONS, *DEFAULTS, *(OF_SHELL if in_process else ())):
         results[way] = two.run(words, {way: "meant"})
     results["-c beside the current context"] = two.run(words, {"-c": "meant", "current": "meant"})
