@@ -25,8 +25,7 @@ from bkctl.autorecovery.worker.replication_worker import ReplicationWorker
 from bkctl.autorecovery.worker.throttle import MEMORY_BYTES, ReplicationThrottle
 from bkctl.client.bookkeeper import BookKeeper, client_over
 from bkctl.client.config_check import log_warnings
-from bkctl.client.factory import configure_process, open_store
-from bkctl.client.settings import ClientSettings
+from bkctl.client.factory import client_settings, configure_process, open_store
 from bkctl.config.bookie import BookieSettings
 from bkctl.config.security import client_conf_of
 from bkctl.errors import BkctlError
@@ -75,7 +74,9 @@ async def run_autorecovery(
     log_warnings(settings)
     # A process of its own also uses the context that named its cluster. In a bookie this changes nothing.
     configure_process(client_conf_of(settings), process_access())
-    session = ClientSettings(session_timeout_ms=settings.zk_timeout_ms, instance_id=instance_id or "")
+    session = client_settings(session_timeout_ms=settings.zk_timeout_ms)
+    if instance_id:
+        session = replace(session, instance_id=instance_id)
     async with ending_on_permanent_errors(), AsyncExitStack() as opened:
         store = await open_store(settings.metadata_uri, session)
         client = await opened.enter_async_context(client_over(store))
