@@ -144,13 +144,28 @@ def test_a_standby_shipper_continues_after_a_kill_without_a_gap_or_a_duplicate(r
         assert standby.wait() == 8
 
 
-def test_the_shipper_rejects_a_missing_file_and_continues_after_a_long_line(recipes):
-    recipes.run("./ship-log missing.log long", ["cannot read missing.log"], code=1)
-    (recipes.directory / "long.log").write_text("é" * 600_000 + "\nshort\n", encoding="utf-8")
-    shipper = recipes.start("exec ./ship-log long.log long")
-    eventually(lambda: "line 1 is truncated" in shipper.printed(), "the warning")
-    eventually(lambda: len(recipes.records("long")) == 2, "both lines are shipped")
-    assert recipes.records("long") == ["1 " + "é" * 500_000, "2 short"]
+def test_the_shipper_rejects_a_missing_file(recipes):
+    recipes.run("./ship-log missing.log missing", ["cannot read missing.log"], code=1)
+
+
+@pytest.mark.parametrize("shipped", [0, 1, 2, 3], ids="after {} records".format)
+def test_the_shipper_splits_a_long_line_and_continues_within_it(recipes, shipped):
+    size, stream = 1_000_000, f"long-{shipped}"
+    long, full = "".join(f"{number}€" for number in range(250_000)).encode(), b"x" * size
+    (recipes.directory / "long.log").write_bytes(b"\n".join([long, full, b"", b"short", b""]))
+    parts = [b"1.1 " + long[:size], b"1.2 " + long[size : 2 * size], b"1 " + long[2 * size :]]
+    expected = [*parts, b"2 " + full, b"3 ", b"4 short"]
+    with recipes.logs.writer(stream) as writer:  # as a shipper that was killed left it
+        for payload in expected[:shipped]:
+            writer.write(payload)
+
+    def payloads():
+        with recipes.logs.reader(stream) as reader:
+            return [record.payload for record in reader]
+
+    recipes.start(f"exec ./ship-log long.log {stream}")
+    eventually(lambda: payloads()[-1:] == expected[-1:], "the last line is shipped")
+    assert payloads() == expected
 
 
 def test_the_consumer_repeats_a_batch_that_it_was_killed_in_and_no_other(recipes):
