@@ -1,10 +1,12 @@
-"""A metadata tree wrapper that reports a node's previous data before each change, for the undo log."""
+"""A metadata tree wrapper that reports the previous state of each node that changes, for the undo log."""
 
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager
 from typing import NamedTuple
 
 from bkctl.errors import BadVersionError, NotEmptyError
+from bkctl.formats import rack_map
+from bkctl.formats.service_uri import DEFAULT_ROOT
 from bkctl.metadata.api import (
     ANY_VERSION,
     ITEMS_AT_ONCE,
@@ -28,15 +30,25 @@ class NodeChange(NamedTuple):
 
     A `version` of `RECREATED` means that one transaction deletes and recreates the node, which then has
     version 0.
+
+    If `created_ms` is set, the node did not exist and has just been created. That time distinguishes it from
+    a node that is created at the same path later.
     """
 
     path: str
     data: bytes
     version: int
     new: bytes | None
+    created_ms: int | None = None
 
 
-_SWITCHES = ("disable", "disableHealthCheck")
+DELETION_PAUSE = "underreplication/bkctl/deletions-paused"
+_SETTINGS = (
+    "disableHealthCheck",
+    DELETION_PAUSE,
+    "underreplication/disable",
+    "underreplication/lostBookieRecoveryDelay",
+)
 _STREAM = "/<default>/"  # a stream's writers require all nodes below this, even empty ones
 # These numbers must only rise, so an undo must not revert them.
 _MONOTONIC = ("/underreplication/bkctl/versions/", "/underreplication/bkctl/timeline/")
@@ -44,16 +56,30 @@ _MONOTONIC = ("/underreplication/bkctl/versions/", "/underreplication/bkctl/time
 ChangeRecorder = Callable[[NodeChange], Awaitable[None]]
 
 
+def is_setting(root: str, path: str) -> bool:
+    """Return whether a node holds a setting of the cluster at `root`, or the position of a subscriber.
+
+    Such a node is missing until its value is first set, so its creation is a change like the later ones.
+    """
+    return (
+        path.removeprefix(f"{root}/") in _SETTINGS
+        or path in rack_map.paths(root)
+        or path.rpartition("/")[0].endswith(f"{_STREAM}subscribers")
+    )
+
+
 class RecordingTree(WrappedTree):
     """Wraps `tree`, and awaits `record` before each change. If `record` raises, nothing is changed.
 
-    Ephemeral nodes and nodes that this tree created are not recorded. Neither are empty nodes, unless their
-    existence has a meaning.
+    The creation of a setting is recorded afterwards, because it overwrites nothing, and only then is its time
+    known. Other nodes that this tree created are not recorded. Neither are ephemeral nodes, or empty nodes
+    whose existence has no meaning.
     """
 
-    def __init__(self, tree: MetadataTree, record: ChangeRecorder) -> None:
+    def __init__(self, tree: MetadataTree, record: ChangeRecorder, root: str = DEFAULT_ROOT) -> None:
         super().__init__(tree)
         self._record = record
+        self._root = root
         self._created: dict[str, bytes] = {}  # the nodes that this tree created, with their data
         self._ephemeral: dict[str, int] = {}  # its ephemeral nodes instead, with their session
         self._just_read: dict[str, Node] = {}
@@ -80,8 +106,11 @@ class RecordingTree(WrappedTree):
         created = await super().create(
             path, data, ephemeral=ephemeral, sequential=sequential, parents=parents
         )
-        if ephemeral and len(self._ephemeral) < _CREATED_MAX:
-            self._ephemeral[created] = session_id
+        if ephemeral:
+            if len(self._ephemeral) < _CREATED_MAX:
+                self._ephemeral[created] = session_id
+        elif is_setting(self._root, created):
+            await self._record_creation(created, data)
         elif len(self._created) < _CREATED_MAX:
             self._created[created] = data
         return created
@@ -141,6 +170,16 @@ class RecordingTree(WrappedTree):
                     pass
             await for_each(record, changes, ITEMS_AT_ONCE, finish_started=True)
         await self._tree.multi(pinned)
+        # A setting that is created together with other nodes, as in the restore of a stream, is part of them.
+        if len(firsts) == 1 and all(node.stat.owner for node in nodes.values()):
+            for path, data in creates.items():
+                if is_setting(self._root, path):
+                    await self._record_creation(path, data)
+
+    async def _record_creation(self, path: str, data: bytes) -> None:
+        stat = await self._tree.exists(path)
+        if stat is not None and not stat.owner:
+            await self._record(NodeChange(path, b"", RECREATED, data, stat.ctime_ms))
 
     async def _read_checked(self, path: str, version: int) -> Node:
         """Read a node and check its version. Raises NoNodeError or BadVersionError."""
@@ -150,7 +189,7 @@ class RecordingTree(WrappedTree):
         return found
 
     async def _record_change(self, path: str, found: Node, new: bytes | None, *, anew: bool = False) -> None:
-        is_meaningful = found.data or path.rpartition("/")[2] in _SWITCHES or _STREAM in path
+        is_meaningful = found.data or is_setting(self._root, path) or _STREAM in path
         if (
             is_meaningful
             and not any(part in path for part in _MONOTONIC)

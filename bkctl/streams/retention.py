@@ -282,9 +282,10 @@ class Upkeep:
                 raise no_stream_error(self._name) from None
             with suppress(NodeExistsError):
                 await self._store.call(partial(tree.create, self._paths.subscribers))
-            with suppress(NodeExistsError):
-                await self._store.call(partial(tree.create, path))
-            await self._store.call(partial(tree.set, path, data, ANY_VERSION))
+            try:
+                await self._store.call(partial(tree.create, path, data))
+            except NodeExistsError:
+                await self._store.call(partial(tree.set, path, data, ANY_VERSION))
 
     async def forget(self, subscriber_id: str) -> None:
         """Delete a subscriber, so that it no longer holds back retention.

@@ -40,12 +40,12 @@ def all_changes_kept() -> Iterator[None]:
     create, set_, delete, multi = SqliteTree.create, SqliteTree.set, SqliteTree.delete, SqliteTree.multi
     start, save = RecordingTree.__init__, BackupWriter.add
 
-    def recording(tree: RecordingTree, inner: Any, record: Any) -> None:
+    def recording(tree: RecordingTree, inner: Any, record: Any, *root: str) -> None:
         async def noting(change: NodeChange) -> None:
             await record(change)
             kept.add(change.path)
 
-        start(tree, inner, noting)
+        start(tree, inner, noting, *root)
 
     def saving(writer: BackupWriter, node: StoredNode, kind: str, name: str) -> None:
         save(writer, node, kind, name)

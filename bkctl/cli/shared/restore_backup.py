@@ -134,9 +134,12 @@ def describe_consequences(steps: "Sequence[RestoreStep]") -> str:
     if overwritten := Counter(step.subject.kind for step in wanted if step.now == "changed"):
         kinds = ", ".join(f"{count:,} of kind {kind}" for kind, count in overwritten.items())
         parts.append(f"overwrites existing nodes ({kinds})")
+    if removed := [step.subject.name for step in wanted if step.now == "created"]:
+        parts.append(f"removes {shortened(removed)}, which did not exist before")
     if streams := sorted({f"{s.stream.stream} in {s.stream.namespace}" for s in wanted if s.stream}):
         parts.append(f"changes stream{'s' * (len(streams) > 1)} {shortened(streams)}")
-    if moved := [s.path.rpartition("/")[2] for s in wanted if s.subject.kind == "subscriber"]:
+    subscribers = (step for step in wanted if step.subject.kind == "subscriber" and step.now != "created")
+    if moved := [step.path.rpartition("/")[2] for step in subscribers]:
         parts.append(f"sets the position of {shortened(moved)}")
     return "".join(f"; it {part}" for part in parts)
 
@@ -170,7 +173,8 @@ def exit_if_blocked(steps: "Sequence[RestoreStep]") -> None:
 
 
 def _step_row(step: "RestoreStep", *, done: bool) -> Row:
-    state = "stays" if step.obstacle else "as before" if done or not step.wanted else "comes back"
+    planned = "is removed" if step.now == "created" else "comes back"
+    state = "stays" if step.obstacle else "as before" if done or not step.wanted else planned
     return {
         "kind": step.subject.kind,
         "name": step.subject.name,

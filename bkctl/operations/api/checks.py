@@ -223,7 +223,7 @@ class CheckOperations(AdminBase):
             credentials=self._credentials,
             access=self._admin_access,
         )
-        with without_undo(self._store):
+        with without_undo(self._store.tree):
             return await run_probe(probe, nullcontext(self._store))
 
     @checked(count=optional(NON_NEGATIVE.then(whole_limit), 0))
@@ -259,7 +259,7 @@ class CheckOperations(AdminBase):
         self._require_writable(write)
         store, result = self._store, result or PingResult()
         chosen = sorted(await require_registered_bookies(store)) if bookies is None else bookies
-        with without_undo(store):
+        with without_undo(store.tree):
             await ping(
                 store,
                 self._credentials,
@@ -296,6 +296,6 @@ class CheckOperations(AdminBase):
         self._require_writable()
         result = result or SelfTestResult()
         await self._require_bookies()
-        with without_undo(self._store):
+        with without_undo(self._store.tree):
             await self_test(self._client, result, progress)
         return result

@@ -14,7 +14,7 @@ from bkctl.client.arguments import (
 )
 from bkctl.client.replication import ARGUMENT_NAMES, RequestedReplication
 from bkctl.metadata.deletion_pause import set_deletions_paused
-from bkctl.operations.api.base import AdminBase, changing, ledger_id_list
+from bkctl.operations.api.base import AdminBase, changing, ledger_id_list, undoable
 from bkctl.operations.api.declaration import unless_raised
 from bkctl.operations.bookies.common import warn_if_unknown
 from bkctl.operations.files import FilePath
@@ -161,7 +161,7 @@ class LedgerOperations(AdminBase):
             self._store, plan, None if undo_file is None else Path(undo_file), progress
         )
 
-    @changing(succeeded=unless_raised)
+    @undoable(succeeded=unless_raised)
     async def pause_deletions(self) -> bool:
         """Keep all bookies from deleting ledgers and moved replicas, so that `undo` remains possible.
 
@@ -174,7 +174,7 @@ class LedgerOperations(AdminBase):
         """
         return await set_deletions_paused(self._store.tree, self._store.root, True)
 
-    @changing(succeeded=unless_raised)
+    @undoable(succeeded=unless_raised)
     async def resume_deletions(self) -> bool:
         """End the pause of `pause_deletions`. Ledgers whose grace period is over are deleted within seconds.
 

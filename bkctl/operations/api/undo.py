@@ -4,6 +4,7 @@ from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
 from bkctl.client.arguments import NON_NEGATIVE_INT, checked, list_of, unless_empty
+from bkctl.metadata.cluster import read_instance_id
 from bkctl.operations.api.base import AdminBase, ledger_id_list, undoable
 from bkctl.operations.files import FilePath
 from bkctl.operations.progress import ProgressCallback
@@ -24,14 +25,17 @@ class UndoOperations(AdminBase):
         Returns:
             The records of both commands and programs, oldest first. Unreadable files are skipped.
         """
-        from bkctl.metadata.cluster import read_instance_id
         from bkctl.operations.metadata.undo_records import records_of_cluster
 
         instance_id = await read_instance_id(self._store.tree, self._store.root)
         return records_of_cluster(self._store.uri.text, instance_id)
 
-    async def last_undo_record(self) -> "UndoRecord":
-        """Return the newest of `list_undo_records` that was not itself written by an undo.
+    async def last_undo_record(self, *, progress: ProgressCallback | None = None) -> "UndoRecord":
+        """Return the newest of `list_undo_records` that was written by neither an undo nor `pause_deletions`.
+
+        Args:
+            progress: Receives a warning if the cluster was changed later, by an operation that cannot be
+                undone or that has its record elsewhere.
 
         Returns:
             The record that `bkctl undo apply last` reverts.
@@ -39,11 +43,13 @@ class UndoOperations(AdminBase):
         Raises:
             NotFoundError: There is no such record.
         """
-        from bkctl.metadata.cluster import read_instance_id
+        from bkctl.operations.metadata.later_changes import warn_of_later_changes
         from bkctl.operations.metadata.undo_records import last_undo_record
 
-        instance_id = await read_instance_id(self._store.tree, self._store.root)
-        return last_undo_record(self._store.uri.text, instance_id)
+        tree, root = self._store.tree, self._store.root
+        record = last_undo_record(self._store.uri.text, await read_instance_id(tree, root))
+        await warn_of_later_changes(tree, root, record, progress)
+        return record
 
     async def inspect_undo_record(self, record: "UndoRecord | FilePath") -> "tuple[RestoreStep, ...]":
         """Compare the nodes of an undo record with the store, without contacting bookies.

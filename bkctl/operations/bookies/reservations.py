@@ -113,7 +113,7 @@ def _extended(reservation: Reservation, now_ms: int, duration_s: float) -> Reser
 
 
 async def _update(store: MetadataStore, change: Change, epoch: int | None = None) -> None:
-    with without_undo(store):  # an undo would bring back the raised delay
+    with without_undo(store.tree):  # an undo would bring back the raised delay
         await RetryPolicy(store.tree, _OUTAGE_MS).call(partial(store.maintenance.update, change, epoch))
 
 

@@ -609,7 +609,7 @@ class RollingRestart:
     async def _save(self, record: RestartRecord | None) -> None:
         if record is not None:
             record = record._replace(updated_ms=await self._retry(self._store.maintenance.now_ms))
-        with without_undo(self._store):
+        with without_undo(self._store.tree):
             await self._retry(partial(self._stored.write, record))
         self._record = record or self._record._replace(current=None)
 

@@ -129,7 +129,7 @@ async def import_ledgers(
 ) -> LedgerImportResult:
     """Import each ledger of the archive, and continue after a ledger that fails."""
     async with AsyncExitStack() as stack:
-        stack.enter_context(without_undo(client.metadata))
+        stack.enter_context(without_undo(client.metadata.tree))
         update = stack.enter_context(report_step(progress, "ledgers", None))
         feeds = read_feeds(read_archive(source))
         if (first := await anext(feeds, None)) is None:

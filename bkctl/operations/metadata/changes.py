@@ -13,17 +13,19 @@ class RecordedChange(NamedTuple):
     """A change as an undo record stores it.
 
     The node had `data` at `version`. `new_sha256` is the digest of its new data, or None for a deletion.
+    If `created_ms` is set, there was no such node, and the operation created it at that time.
     """
 
     path: str
     data: bytes
     version: int
     new_sha256: str | None
+    created_ms: int | None = None
 
     @classmethod
     def of(cls, change: NodeChange) -> "RecordedChange":
         digest = None if change.new is None else sha256(change.new).hexdigest()
-        return cls(change.path, change.data, change.version, digest)
+        return cls(change.path, change.data, change.version, digest, change.created_ms)
 
 
 class NodeState(enum.StrEnum):
@@ -31,6 +33,7 @@ class NodeState(enum.StrEnum):
 
     DELETED = "deleted"  # the operation deleted it
     CHANGED = "changed"  # the operation changed it
+    CREATED = "created"  # the operation created it, by setting a value for the first time
     AS_BEFORE = "as before"  # the change was never applied, or has been undone
     CHANGED_SINCE = "changed since"  # another client changed it, and that change must be kept
 
@@ -49,10 +52,21 @@ def compare_node(changes: Sequence[RecordedChange], node: Node | None) -> NodeCo
         first = newest
         while first and _follows(changes[first], changes[first - 1]):
             first -= 1
-        return NodeComparison(NodeState.DELETED if node is None else NodeState.CHANGED, changes[first].data)
-    before = changes[0].data
-    same = node is not None and node.data == before
-    return NodeComparison(NodeState.AS_BEFORE if same else NodeState.CHANGED_SINCE, before)
+        return NodeComparison(_state_after(changes[first], node), changes[first].data)
+    before = changes[0].data if changes[0].created_ms is None else None
+    same = before == (None if node is None else node.data)
+    return NodeComparison(NodeState.AS_BEFORE if same else NodeState.CHANGED_SINCE, changes[0].data)
+
+
+def _state_after(first: RecordedChange, node: Node | None) -> NodeState:
+    """Return the state of a node that is as a series of changes left it, given the first of them."""
+    if first.created_ms is None:
+        return NodeState.DELETED if node is None else NodeState.CHANGED
+    if node is None:
+        return NodeState.AS_BEFORE
+    # A switch that was deleted and created again has the same data and version.
+    is_same_node = node.stat.ctime_ms == first.created_ms and not node.stat.owner
+    return NodeState.CREATED if is_same_node else NodeState.CHANGED_SINCE
 
 
 def _was_applied(change: RecordedChange, node: Node | None) -> bool:
@@ -63,5 +77,7 @@ def _was_applied(change: RecordedChange, node: Node | None) -> bool:
 
 def _follows(later: RecordedChange, earlier: RecordedChange) -> bool:
     """Return whether no other client changed the node between the two changes."""
+    if later.created_ms is not None:
+        return earlier.new_sha256 is None
     in_turn = later.version in (earlier.version + 1, RECREATED)
     return in_turn and sha256(later.data).hexdigest() == earlier.new_sha256

@@ -3,7 +3,7 @@
 Invariants:
 
 1. A node changes only after its previous data is synced to a record. If that fails, the change fails with
-   NotRecordedError.
+   NotRecordedError. A new setting has no previous data, so a failure to record it is only a warning.
 2. Concurrent operations of one session have separate records, because a context variable selects the record.
 3. A change that is made outside any operation, or after its operation has ended, goes to the session's
    record.
@@ -20,13 +20,13 @@ from bkctl.formats import service_uri
 from bkctl.metadata.api import MetadataTree, Op, Stat
 from bkctl.metadata.recording_tree import NodeChange, RecordingTree
 from bkctl.metadata.wrapped_tree import WrappedTree
+from bkctl.operations.progress import ProgressCallback, warn
 
 if TYPE_CHECKING:
     from bkctl.client.settings import ClientSettings
     from bkctl.metadata.identity import ClusterCheck
     from bkctl.metadata.store import MetadataStore
     from bkctl.operations.metadata.undo_log import UndoLogWriter
-    from bkctl.operations.progress import ProgressCallback
 
 # The session of the running operation, and its scope. The scope is None if it records nothing.
 _operation: "ContextVar[tuple[MetadataTree, UndoScope | None] | None]" = ContextVar("operation", default=None)
@@ -47,12 +47,13 @@ class UndoScope:
         command: str,
         undo_file: Path | None = None,
         rollback_hint: str | None = None,
-        progress: "ProgressCallback | None" = None,
+        progress: ProgressCallback | None = None,
     ) -> None:
-        self.tree = RecordingTree(tree, self._record)
+        self.tree = RecordingTree(tree, self._record, root)
         self.closed = False
         self.instance_id: str | None = None
         self._cluster = uri, tree, root
+        self._progress = progress
         self._options = rollback_hint, command, progress
         self._files = [None] if undo_file is None else [None, undo_file]
         self._writers: list[UndoLogWriter] = []
@@ -63,6 +64,15 @@ class UndoScope:
         return self._writers[0].name if self._writers else None
 
     async def _record(self, change: NodeChange) -> None:
+        try:
+            await self._write(change)
+        except NotRecordedError as error:
+            if change.created_ms is None:
+                raise
+            reason = error.__cause__ or "its operation has ended"
+            warn(self._progress, f"{change.path} was created without an undo record: {reason}")
+
+    async def _write(self, change: NodeChange) -> None:
         if self.closed:
             raise NotRecordedError(f"{change.path} was not changed, because its operation has ended")
         if not self._writers:  # most commands change nothing, and start faster without this import
@@ -100,7 +110,7 @@ class UndoLogTree(WrappedTree):
         *,
         command: str | None = None,
         rollback_hint: str | None = None,
-        progress: "ProgressCallback | None" = None,
+        progress: ProgressCallback | None = None,
     ) -> None:
         super().__init__(tree)
         self._uri, self._root = uri, root
@@ -112,7 +122,7 @@ class UndoLogTree(WrappedTree):
         operation: str,
         undo_file: Path | None = None,
         rollback_hint: str | None = None,
-        progress: "ProgressCallback | None" = None,
+        progress: ProgressCallback | None = None,
     ) -> UndoScope:
         label, progress = self._command or operation, progress or self._progress
         hint = rollback_hint or self._rollback_hint
@@ -162,7 +172,7 @@ def new_undo_log_tree(
     check: "ClusterCheck | None" = None,
     command: str | None = None,
     rollback_hint: str | None = None,
-    progress: "ProgressCallback | None" = None,
+    progress: ProgressCallback | None = None,
 ) -> UndoLogTree:
     """Return the unopened tree of a metadata store, wrapped so that its changes can be undone."""
     from bkctl.client.factory import new_tree
@@ -181,7 +191,7 @@ def undo_scope(
     *,
     undo_file: Path | None = None,
     rollback_hint: str | None = None,
-    progress: "ProgressCallback | None" = None,
+    progress: ProgressCallback | None = None,
 ) -> Iterator[UndoScope]:
     """Give the changes of this block, and of the tasks that it starts, an undo record of their own.
 
@@ -200,9 +210,9 @@ def undo_scope(
 
 
 @contextmanager
-def without_undo(store: "MetadataStore") -> Iterator[None]:
-    """Do not record the changes of this block, which must touch only ledgers that the operation created."""
-    token = _operation.set((store.tree, None))
+def without_undo(tree: MetadataTree) -> Iterator[None]:
+    """Do not record the changes that this block makes through `tree`, because no undo may revert them."""
+    token = _operation.set((tree, None))
     try:
         yield
     finally:

@@ -36,6 +36,7 @@ from bkctl.metadata.tree_walk import walk_nodes
 from bkctl.operations.metadata.backup import BackupSource, SegmentCheck
 from bkctl.operations.metadata.changes import NodeState
 from bkctl.operations.metadata.nodes import NodeSubject, classify_node, stream_home_of
+from bkctl.operations.metadata.recording import without_undo
 from bkctl.operations.metadata.steps import (
     RestoreStep,
     StepLog,
@@ -314,7 +315,8 @@ async def _write_nodes(
             with suppress(NodeExistsError):  # what the store has there is at least as new
                 await put_node(tree, _rebind(node, backup, uri))
         elif kind != "check":
-            await put_node(tree, node)
+            with without_undo(tree):  # an undo would remove only the settings of the restored cluster
+                await put_node(tree, node)
 
     async def write_group(group: _Group) -> int:
         await write(*group)

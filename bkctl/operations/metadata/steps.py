@@ -7,6 +7,7 @@ Invariants:
    The second check catches a garbage collection that began before the node existed.
 3. Its node has a higher version than it ever had, and it is marked for each bookie that shows no replicas.
 4. A ledger that exists keeps its state and its end. Its ensembles change only under its replication lock.
+5. A node is removed only if it is a setting, and is still as the reverted operation created it.
 """
 
 import socket
@@ -15,13 +16,15 @@ from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field, replace
 
 from bkctl.client.bookkeeper import BookKeeper
-from bkctl.errors import BadVersionError, CorruptDataError, NodeExistsError, NoNodeError
+from bkctl.errors import BadVersionError, CorruptDataError, NodeExistsError, NoNodeError, NotEmptyError
 from bkctl.formats import ledger_metadata
 from bkctl.inspection.restorable import check_restorable, check_successor, decommissioned_obstacle
 from bkctl.inspection.survey_batch import LEDGERS_AT_ONCE
 from bkctl.metadata.api import DeleteOp, Node
 from bkctl.metadata.decommissioned import first_decommissioned
 from bkctl.metadata.flat_store import apply_in_order
+from bkctl.metadata.maintenance import delay_path
+from bkctl.metadata.recording_tree import is_setting
 from bkctl.metadata.recreation import create_at_version, ledger_history
 from bkctl.metadata.scan import read_nodes
 from bkctl.metadata.store import MetadataStore
@@ -33,6 +36,7 @@ from bkctl.streams.owners import StreamOwner, stream_owners
 from bkctl.types import BookieId, LedgerId, LedgerMetadata, MetadataState
 
 CHANGED_SINCE = "it was changed later"
+_DELAY_IN_USE = "a running auditor needs it; set another value with 'bkctl autorecovery delay'"
 CONFLICTS = (NodeExistsError, BadVersionError, NoNodeError)
 
 
@@ -44,7 +48,8 @@ class RestoreStep:
         subject: The kind and the name of the node.
         path: The path of the node.
         now: The state of the node before this step.
-        data: The data to restore. Ledger metadata includes the password.
+        data: The data to restore. Ledger metadata includes the password. If `now` is CREATED, the step
+            removes the node instead.
         obstacle: Why the node is not restored, or None.
         gone: Whether the obstacle is that entries no longer exist.
         version: The version at which `data` was saved.
@@ -93,7 +98,7 @@ class RestoreResult:
 
     @property
     def restored(self) -> tuple[RestoreStep, ...]:
-        """The steps that wrote their node."""
+        """The steps that wrote or removed their node."""
         return tuple(step for step in self.steps if step.wanted)
 
     @property
@@ -169,6 +174,9 @@ async def restore_node(
     client: BookKeeper, step: RestoreStep, node: Node | None, *, apply: bool
 ) -> RestoreStep:
     """Write the step's data in place of `node`, or with `apply` False only check that this is possible."""
+    if step.now is NodeState.CREATED:
+        assert node is not None
+        return await _remove_setting(client.metadata, step, node, apply=apply)
     if step.subject.kind != "ledger":
         return await _write_node(client.metadata, step, node) if apply else step
     try:
@@ -213,6 +221,26 @@ async def _write_node(store: MetadataStore, step: RestoreStep, node: Node | None
             await store.tree.set(step.path, step.data, node.stat.version)
     except CONFLICTS:
         return replace(step, obstacle=CHANGED_SINCE)
+    return step
+
+
+async def _remove_setting(store: MetadataStore, step: RestoreStep, node: Node, *, apply: bool) -> RestoreStep:
+    async def is_in_use() -> bool:
+        """An auditor stores the delay only when it starts, and Apache BookKeeper's fails without it."""
+        return step.path == delay_path(store.root) and await store.underreplication.auditor() is not None
+
+    if not is_setting(store.root, step.path):
+        return replace(step, obstacle="it is not a setting, and an undo removes nothing else")
+    if await is_in_use():
+        return replace(step, obstacle=_DELAY_IN_USE)
+    if not apply:
+        return step
+    try:
+        await store.tree.delete(step.path, node.stat.version)
+    except (*CONFLICTS, NotEmptyError):
+        return replace(step, obstacle=CHANGED_SINCE)
+    if await is_in_use() and await store.tree.create_if_missing(step.path, node.data):
+        return replace(step, obstacle=_DELAY_IN_USE)  # it has started since the first check
     return step
 
 

@@ -40,8 +40,9 @@ class _ChangeSet:
         self.ledgers_of: dict[str, list[str]] = {}  # the changed ledgers of its segments
         self.unbound: set[str] = set()  # streams whose namespace no longer belongs to this cluster
         self.owners: dict[str, StreamOwner] = {}
-        for path in self.changes:
-            if home := stream_home_of(store.root, path):
+        for path, of_node in self.changes.items():
+            is_new = any(change.created_ms is not None for change in of_node)  # a subscriber, removed alone
+            if not is_new and (home := stream_home_of(store.root, path)):
                 self.streams.setdefault(home, []).append(path)
 
     async def find_owners(self) -> None:

@@ -34,16 +34,20 @@ deletion. The process may have stopped before it made the change, so an undo mus
 - The last line of a file may be torn, in which case its node was not changed.
 - A closed ledger must stay closed at the same entry, and a bookie that left a ledger may have deleted its
   entries.
+
+The line for the creation of a setting is written after that change. It has `"version": -1`, and in place of
+`data` the node's creation time in the store, as `"created_ms"`. Without `data`, releases that cannot remove
+the node reject the whole record, instead of leaving the node empty.
 """
 
 import asyncio
-import base64
 import errno
 import json
 import os
 import stat
 import threading
 import time
+from base64 import b64encode
 from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import datetime
@@ -153,12 +157,14 @@ class UndoLogWriter:
 
     async def keep(self, change: NodeChange) -> None:
         """Append a change, and return once it is synced. Raises NotRecordedError."""
+        is_new = change.created_ms is not None
+        before = {"created_ms": change.created_ms} if is_new else {"data": b64encode(change.data).decode()}
         line = _line(
             {
                 "time": iso_time(now_ms()),
                 "path": change.path,
                 "version": change.version,
-                "data": base64.b64encode(change.data).decode(),
+                **before,
                 "new_sha256": RecordedChange.of(change).new_sha256,
             }
         )

@@ -4,7 +4,8 @@ import base64
 import os
 import re
 import time
-from collections.abc import Iterator
+from collections.abc import Generator, Iterator
+from contextlib import closing, suppress
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
@@ -14,6 +15,7 @@ from bkctl.config.instances import lineage_of, read_replacements
 from bkctl.errors import BadInputError, CorruptDataError, NotFoundError, RefusedError
 from bkctl.formats.bounded_json import parse_json
 from bkctl.metadata.drivers.validation import check_write
+from bkctl.metadata.recording_tree import DELETION_PAUSE
 from bkctl.operations.metadata.changes import RecordedChange
 from bkctl.operations.metadata.undo_log import BYTES_MAX, FORMAT, undo_files
 from bkctl.runtime.text import one_line
@@ -114,11 +116,25 @@ def last_undo_record(metadata_uri: str, instance_id: str | None) -> UndoRecord:
     """Return the newest record of a cluster. Raises NotFoundError.
 
     Records of undos are skipped, so that repeating an interrupted undo resumes it instead of reverting it.
+    So is a pause of deletions, which operators start to gain time for an undo. Reverting it instead would let
+    the bookies delete the ledgers that they want back.
     """
+    message = f"the undo log has no change of {metadata_uri}; see 'bkctl undo list --all'"
     for record in reversed(records_of_cluster(metadata_uri, instance_id)):
-        if not _is_undo(record.command):
+        if _is_undo(record.command):
+            continue
+        if not _pauses_deletions(record):
             return record
-    raise NotFoundError(f"the undo log has no change of {metadata_uri}; see 'bkctl undo list --all'")
+        message = "'last' never ends a pause of deletions; to end it: bkctl gc resume --deletions"
+    raise NotFoundError(message)
+
+
+def _pauses_deletions(record: UndoRecord) -> bool:
+    with suppress(OSError, CorruptDataError), closing(read_changes(record)) as changes:
+        first = next(changes, None)
+        if first is not None and first.created_ms is not None:
+            return first.path.endswith(DELETION_PAUSE)
+    return False
 
 
 def _is_undo(command: str) -> bool:
@@ -168,7 +184,7 @@ def _read_record(name: str, parts: tuple[Path, ...]) -> UndoRecord:
     )
 
 
-def read_changes(run: UndoRecord) -> Iterator[RecordedChange]:
+def read_changes(run: UndoRecord) -> Generator[RecordedChange, None, None]:
     """Yield the changes in the order in which they were made.
 
     A torn last line is ignored, because its node was not changed. Raises CorruptDataError for any other line
@@ -196,11 +212,13 @@ def _parse_change(fields: dict[str, Any]) -> RecordedChange:
     path, version, new = fields["path"], fields["version"], fields["new_sha256"]
     if not isinstance(path, str) or type(version) is not int or not isinstance(new, str | None):
         raise TypeError("a field has the wrong type")
+    if (created_ms := fields.get("created_ms")) is not None and (type(created_ms) is not int or new is None):
+        raise TypeError("a creation needs a time and a digest")
     if abs(version) > _VERSION_MAX:
         raise ValueError("the version is out of range")
-    data = base64.b64decode(fields["data"], validate=True)
+    data = base64.b64decode(fields["data"], validate=True) if created_ms is None else b""
     check_write(path, data)
-    return RecordedChange(path, data, version, new)
+    return RecordedChange(path, data, version, new, created_ms)
 
 
 def recent_changes(metadata_uri: str, instance_id: str | None, age_s: float) -> Iterator[tuple[str, bytes]]:

@@ -25,6 +25,7 @@ class Undo:
 
 MADE = Undo("", kept=False)
 ALL = Undo("everything")
+DELAY = Undo("everything, but a running auditor keeps the cluster's first delay")
 LEDGERS = Undo("the ledgers, within the grace period")
 COOKIE = Undo("the cookie, but not the files")
 CLOSED = Undo("nothing: a ledger stays closed", "cannot be reverted")
@@ -45,6 +46,7 @@ class Row:
     `left`: what a kill leaves; "": all or nothing. `over`: the exit code of
     the same command line when little or nothing is left to do. `makes`: it makes something new each time.
     `between`: what `metadata verify` may say of a cluster that is half there.
+    `settings`: earlier commands that a new cluster has not seen. `first`: the words for a new cluster.
     """
 
     words: str = ""
@@ -55,6 +57,8 @@ class Row:
     over: int = 0
     makes: bool = False
     between: str | None = None
+    settings: tuple[str, ...] = ()
+    first: str | None = None
 
 
 def all_stopped(cluster: SmallCluster) -> None:
@@ -129,6 +133,7 @@ _PART = "partly done"
 TRIED = "scratch ledgers with `application=bkctl`"
 _NO_START = "partly done; no bookie starts"
 _NOT_ITS_START = "partly done; the bookie does not start"
+_DELAY = ("autorecovery delay 60",)
 _GONE = "no cluster"
 _EITHER = "no cluster|this cluster is None"
 _NO_ID = "this cluster is None"  # the cookies are still those of the cluster
@@ -153,8 +158,8 @@ ROWS = {
     "bookie decommission": Row(
         "f --yes", "--dry-run", Undo("the cookie", "is not registered"), _PART, over=3
     ),
-    "bookie maintenance start": Row("d", before=after("autorecovery delay 60"), over=8),
-    "bookie maintenance stop": Row("d", before=after("autorecovery delay 60", "bookie maintenance start d")),
+    "bookie maintenance start": Row("d", settings=_DELAY, over=8),
+    "bookie maintenance stop": Row("d", settings=_DELAY, before=after("bookie maintenance start d")),
     "bookie ping": Row("a -n 1 --write", left=TRIED, makes=True),
     "bookie probe": Row("a --write", left=TRIED, makes=True),
     "ledger create": Row(makes=True),
@@ -167,7 +172,7 @@ ROWS = {
     "log write": Row("orders {work}/entries --entry-per file", left="an open segment", makes=True),
     "log recover": Row("orders", left="an open segment", before=killed_stream_writer),
     "log truncate": Row("orders --before 2,0,0 --confirm orders", "--dry-run", UNCOLLECTED, _PART),
-    "log subscribers": Row("orders --forget me --yes", ASKS, ALL),
+    "log subscribers": Row("orders --forget me --yes", ASKS, ALL, first="orders --set me=1,0,0"),
     "log bind": Row("/other"),
     "log create": Row("a b/c", left=_PART),
     "log delete": Row("orders --confirm orders", ASKS, UNCOLLECTED, _PART, over=3),
@@ -180,7 +185,7 @@ ROWS = {
     ),
     "generate systemd": Row("--to {work}/units --yes", left=_PART),
     "rack set": Row("/r2 a --yes", ASKS, ALL),
-    "rack delete": Row("a b --yes", ASKS, ALL),
+    "rack delete": Row("a b --yes", ASKS, ALL, over=3),
     "metadata restore": Row("{work}/backup.gz --yes", "--dry-run", MADE, _NO_START, nuked, between=_EITHER),
     "metadata import": Row(
         "1 {work}/1.dump --yes", "--dry-run", MADE, "", after("ledger delete 1 --confirm 1")
@@ -190,10 +195,10 @@ ROWS = {
         "--confirm {instance_id}", "--dry-run", ALL, _NO_START, all_stopped, over=4, between=_NO_ID
     ),
     "undo apply": Row("{run} --yes", "--dry-run", MADE, _PART, deleted),
-    "autorecovery on": Row(undo=ALL, before=after("autorecovery off")),
-    "autorecovery off": Row(),
+    "autorecovery on": Row(undo=ALL, settings=("autorecovery off",)),
+    "autorecovery off": Row(undo=ALL),
     "autorecovery audit": Row("--check all"),
-    "autorecovery delay": Row("600", undo=ALL, before=after("autorecovery delay 60")),
+    "autorecovery delay": Row("600", undo=DELAY, settings=_DELAY),
     "autorecovery verify": Row("--clear-healthy", undo=ALL, before=marked),
     "autorecovery replicate": Row("1 --yes", left=_PART, before=lost_copy),
     "bench write": Row("--seconds 0.1", left=TRIED, makes=True),

@@ -1,24 +1,36 @@
 """Prepares a cluster for each command that changes metadata."""
 
-import shutil
 from collections.abc import Iterator
 
 import pytest
 
 from bkctl.types import MetadataState
-from tests.unit.cli.changing_commands import ROWS, Row
+from tests.unit.cli.changing_commands import ROWS, Row, after
 from tests.unit.cli.small_cluster import STOPPED, SmallCluster, small_cluster
+
+_STREAM_AND_EXPORTS = (
+    "log bind", *2 * ["log write orders {work}/entries --entry-per file"],
+    "ledger export 1 --to {work}/1.tar", "metadata export 1 {work}/1.dump",
+)  # fmt: skip
 
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SmallCluster]:
     with small_cluster(tmp_path_factory.mktemp("cluster")) as cluster:
         _fill(cluster)
+        cluster.keep("ledgers")
+        after(*_STREAM_AND_EXPORTS)(cluster)
+        cluster.keep("new")  # no setting has had a value
+        cluster.bring_back("ledgers")
+        after("rack set /r1 a b --yes", *_STREAM_AND_EXPORTS, "log subscribers orders --set me=1,0,0")(
+            cluster
+        )
         cluster.keep("filled")
         yield cluster
 
 
 def _fill(cluster: SmallCluster) -> None:
+    """Add the files of stopped bookies, and ledgers."""
     work = cluster.work
     for name, bookie_id, home, more in (
         ("f", "f", "f", ""), ("g", "g", "f", ""), ("wider", "f", "f", f",{work}/f/more"), ("o", "o", "o", ""),
@@ -43,18 +55,12 @@ def _fill(cluster: SmallCluster) -> None:
     cluster.ledger(2, segments={0: "abf"})
     cluster.ledger(3, state=MetadataState.OPEN)
     cluster.store(f"available/{STOPPED}", None)
-    for line in (
-        "rack set /r1 a b --yes", "log bind", *2 * ["log write orders {work}/entries --entry-per file"],
-        "log subscribers orders --set me=1,0,0", "ledger export 1 --to {work}/1.tar",
-        "metadata export 1 {work}/1.dump",
-    ):  # fmt: skip
-        cluster.done(line)
-    shutil.rmtree(work / "state", ignore_errors=True)
 
 
 def prepare_command(cluster: SmallCluster, command: str) -> tuple[Row, list[str]]:
     """The cluster as the command needs it; the command line."""
     row = ROWS[command]
     cluster.bring_back("filled")
+    after(*row.settings)(cluster)
     row.before(cluster)
     return row, [*command.split(), *cluster.words(row.words)]

@@ -5,7 +5,7 @@ import contextlib
 import threading
 from collections.abc import Awaitable, Callable, Iterator
 from pathlib import Path
-from typing import Any
+from typing import Any, TypeVar
 
 import pytest
 
@@ -18,19 +18,21 @@ from bkctl.types import BookieId, EntryId, LedgerId, LedgerMetadata, MetadataSta
 from tests.unit.cli.conftest import Bkctl
 from tests.unit.cli.json_output import items
 
+T = TypeVar("T")
+
 ENSEMBLE = tuple(BookieId(f"10.0.0.{n}:3181") for n in (1, 2, 3))
 FAR = 1 << 33  # the id of a ledger in long form
 
 
-def in_store(uri: str, work: Callable[[MetadataStore], Awaitable[None]]) -> None:
-    async def run() -> None:
+def in_store(uri: str, work: Callable[[MetadataStore], Awaitable[T]]) -> T:
+    async def run() -> T:
         store = await MetadataStore.open(uri)
         try:
-            await work(store)
+            return await work(store)
         finally:
             await store.close()
 
-    asyncio.run(run())
+    return asyncio.run(run())
 
 
 def ledger(state: MetadataState, **changes: Any) -> LedgerMetadata:

@@ -126,6 +126,38 @@ def test_a_kill_leaves_what_can_be_finished_and_undone(cluster: SmallCluster, co
             _check(cluster, row)
 
 
+@sweep("command", sorted(ROWS), every=13)
+def test_on_a_new_cluster_last_undoes_the_command_or_warns_of_it(cluster: SmallCluster, command: str) -> None:
+    row = ROWS[command]
+    cluster.bring_back("new")
+    row.before(cluster)
+    line = [*command.split(), *cluster.words(row.first or row.words)]
+    if row.between is None:  # the other commands delete or restore the whole cluster
+        cluster.ledger(99)
+        cluster.done("ledger delete 99 --confirm 1")
+    earlier, before = cluster.runs(), cluster.nodes()
+    ended = cluster.run(*line)
+    assert ended.code in (0, row.over), ended
+    after, has_run = cluster.nodes(), cluster.runs() != earlier
+    assert has_run == (row.undo.kept and after != before)
+    if row.between is None and command != "undo apply":
+        is_passed_over = not has_run and TRAITS[command].recorded and after != before
+        warned = cluster.run("undo", "apply", "last", "--dry-run").err
+        assert not is_passed_over or re.search(f"passes over a later change .+ ran '{command}", warned)
+        assert not has_run or "passes over" not in warned
+    _undo(cluster, row, before, earlier)
+    if has_run and row.undo.text.startswith("everything") and row.between is None:
+        assert _settings_and_data(cluster.nodes()) == _settings_and_data(before)
+
+
+def _settings_and_data(found: Nodes) -> Nodes:
+    """Omit empty parents, the markers' layout, and the history of versions, which an undo only adds to."""
+    kept = {path: data for path, data in found.items() if data or path.endswith("/disable")}
+    return {
+        path: data for path, data in kept.items() if not re.search("/underreplication/(bkctl/|LAYOUT)", path)
+    }
+
+
 def _check_left(row: Row, before: Nodes, left: Nodes, after: Nodes, steps: list[str]) -> None:
     changed = {path for path in left.keys() | before.keys() if left.get(path) != before.get(path)}
     assert changed <= {word for step in steps for word in step.split()}, "it touched what it never does"

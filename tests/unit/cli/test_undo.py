@@ -20,7 +20,7 @@ def test_a_change_is_listed_shown_put_back_and_put_back_again(bkctl: Bkctl, uri:
     before = node(uri, RACK_MAP_PATH)[0]
     assert bkctl("rack", "delete", "b1", "--yes", "-u", uri).code == 0
     after = node(uri, RACK_MAP_PATH)[0]
-    (run,) = items(bkctl, "undo", "list")
+    _, run = items(bkctl, "undo", "list")
     assert (run["changes"], run["metadata_uri"]) == (1, uri)
     (shown,) = items(bkctl, "undo", "show", run["run"], "-u", uri)
     assert (shown["kind"], shown["now"], shown["before"]) == ("racks", "changed", json.loads(before))
@@ -39,7 +39,7 @@ def test_a_change_is_listed_shown_put_back_and_put_back_again(bkctl: Bkctl, uri:
 def test_a_switch_without_data_is_put_back_too(bkctl: Bkctl, uri: str) -> None:
     assert bkctl("autorecovery", "off", "-u", uri).code == 0
     assert bkctl("autorecovery", "on", "-u", uri).code == 0
-    (run,) = items(bkctl, "undo", "list")
+    _, run = items(bkctl, "undo", "list")
     (step,) = items(bkctl, "undo", "apply", run["run"], "--yes", "-u", uri)
     assert (step["kind"], step["name"]) == ("setting", "disable")
     (status,) = items(bkctl, "autorecovery", "status", "-u", uri)
@@ -49,7 +49,7 @@ def test_a_switch_without_data_is_put_back_too(bkctl: Bkctl, uri: str) -> None:
 def test_a_later_change_by_another_client_stays(bkctl: Bkctl, uri: str) -> None:
     assert bkctl("rack", "set", "/r1", "b1", "--yes", "-u", uri).code == 0
     assert bkctl("rack", "set", "/r2", "b1", "--yes", "-u", uri).code == 0
-    (run,) = items(bkctl, "undo", "list")
+    _, run = items(bkctl, "undo", "list")
     data = node(uri, RACK_MAP_PATH)[0]
 
     async def write_the_same(store: MetadataStore) -> None:
@@ -102,8 +102,7 @@ def test_a_wrong_run_is_reported_in_one_line(bkctl: Bkctl, uri: str, name: str, 
 def test_the_run_of_another_cluster_is_refused(bkctl: Bkctl, uri: str, tmp_path: Path) -> None:
     other = f"sqlite://{tmp_path}/other.db"
     assert bkctl("cluster", "init", "-u", other).code == 0
-    for rack in ("/r1", "/r2"):
-        assert bkctl("rack", "set", rack, "b1", "--yes", "-u", uri).code == 0
+    assert bkctl("rack", "set", "/r1", "b1", "--yes", "-u", uri).code == 0
     (run,) = items(bkctl, "undo", "list")
     result = bkctl("undo", "apply", run["run"], "--yes", "-u", other)
     assert (result.code, "changed another cluster" in result.err) == (4, True)
@@ -114,7 +113,7 @@ def _two_clusters(bkctl: Bkctl, uri: str, tmp_path: Path) -> str:
     other = f"sqlite://{tmp_path}/other.db"
     assert bkctl("cluster", "init", "-u", other).code == bkctl("context", "add", "prod", uri).code == 0
     for cluster in (uri, other):
-        for rack in ("/r1", "/r2", "/r3"):
+        for rack in ("/r2", "/r3"):
             assert bkctl("rack", "set", rack, "b1", "--yes", "-u", cluster).code == 0
     return other
 

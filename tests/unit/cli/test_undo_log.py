@@ -39,12 +39,12 @@ def test_what_commands_change_or_delete_is_kept_for_their_user_alone(bkctl: Bkct
     path = f"/ledgers/00/0000/L{ledger_id:04}"
     stored = node(uri, path)
     bkctl("ledger", "list", "-u", uri)
-    assert bkctl("rack", "set", "/r1", "b1", "--yes", "-u", uri).code == 0
     assert files() == [], "there was nothing to lose"
+    assert bkctl("rack", "set", "/r1", "b1", "--yes", "-u", uri).code == 0
     racks = node(uri, RACK_MAP_PATH)
     assert bkctl("rack", "delete", "b1", "--yes", "-u", uri).code == 0
     assert bkctl("ledger", "delete", str(ledger_id), "--confirm", "1", "-u", uri).code == 0
-    assert len(files()) == 2
+    assert len(files()) == 3
     assert {stat.S_IMODE(path.stat().st_mode) for path in files()} == {0o600}
     assert stat.S_IMODE(undo_directory().stat().st_mode) == 0o700
     found = {line["path"]: line for file in files() for line in lines(file)[1:]}

@@ -134,7 +134,19 @@ def _find_record(name: str) -> UndoRecord:
     uri = metadata_uri()
     record = last_undo_record(uri, run(_instance_id(uri)))
     note(f"the last run is {record.name}, started at {record.started}: {record.command}")
+    if not record.backup:  # otherwise there may be no store to open
+        run(_warn_of_later_changes(uri, record))
     return record
+
+
+async def _warn_of_later_changes(uri: str, record: UndoRecord) -> None:
+    from bkctl.cli.operation_events import show_notice
+    from bkctl.formats import service_uri
+    from bkctl.operations.metadata.later_changes import warn_of_later_changes
+
+    async with metadata_tree(uri) as tree:
+        await tree.open()
+        await warn_of_later_changes(tree, service_uri.parse(uri).root, record, show_notice)
 
 
 @app.command("show")
@@ -144,8 +156,8 @@ def show(name: RunArgument) -> None:
     `bkctl undo show last`
     `bkctl undo show 20260131T120000.000-4711 -o json | jq '.items[].before'`
 
-    `now` is 'deleted' or 'changed' if the run's change is still in effect, 'as before' if it is not, and
-    'changed since' if another client has changed the node. `before` is the previous content, without
+    `now` is 'created', 'changed' or 'deleted' if the run's change is still in effect, 'as before' if it is
+    not, and 'changed since' if another client has changed the node. `before` is the previous content, without
     passwords.
     """
     chosen = _find_record(name)
@@ -168,7 +180,8 @@ def apply(
     `bkctl undo apply 20260131T120000.000-4711 --ledger 42`
 
     'last' is the newest run on the selected cluster that was not itself an undo, so repeating the command
-    reverts nothing else. To revert an undo or an earlier run, use its name.
+    reverts nothing else. It is never 'gc pause --deletions', which gains time for an undo. A warning names a
+    later change that 'last' passes over. To revert an undo or an earlier run, use its name.
 
     A bookie keeps a deleted ledger for 10 minutes of its running time, and during 'bkctl gc pause
     --deletions'. Only 'bkctl gc run', a shorter gcWaitTime, or a disk that needs the space for adds ends
