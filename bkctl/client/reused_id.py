@@ -104,9 +104,11 @@ class ReusedIds:
         unresponsive = [each for each in states if states[each] is None]
         if all(state in (None, IdState.UNUSED) for state in states.values()):
             if not {*ensemble}.isdisjoint(unresponsive):
-                with suppress(NotEnoughBookiesError):  # such a bookie detects a reuse itself
+                with suppress(NotEnoughBookiesError):
                     ensemble = await self._choose(quorums, custom_metadata, unresponsive)
-            return IdPlan(ensemble, states)
+            # A bookie detects a reuse at its first add, but would serve old entries if it missed the adds.
+            if {*ensemble}.isdisjoint(unresponsive) or quorums.ack_quorum_size == quorums.write_quorum_size:
+                return IdPlan(ensemble, states)
         if await retry.call(partial(ledgers.exists, ledger_id)):
             raise LedgerExistsError(f"ledger {ledger_id} already exists; choose another id")
         states |= await self._query(unresponsive, ledger_id)
@@ -165,13 +167,16 @@ def _explain(ledger_id: LedgerId, unusable: _States) -> BkctlError:
     """Return the error for the obstacle that lasts longest."""
     bookie_id = max(unusable, key=lambda each: unusable[each] or 0)
     state = unusable[bookie_id]
+    if state is None:
+        return ConflictError(
+            f"{bookie_id} does not confirm that it has no entries of an earlier ledger with the id"
+            f" {ledger_id}, and no other bookie can take its place; retry, or use a generated id"
+        )
     failure = f"the id {ledger_id} belonged to a deleted ledger, and {bookie_id}"
     if state is IdState.FENCED:
         return LedgerFencedError(f"{failure} keeps its fence, which stops every writer; choose another id")
     if state is IdState.KEPT:
         return ConflictError(f"{failure} must keep its entries; see 'bkctl gc status', or choose another id")
-    if state is IdState.STORED:
-        return ConflictError(
-            f"{failure} still has its entries; run a garbage collection there, or choose another id"
-        )
-    return ConflictError(f"{failure} does not confirm that its entries are gone; retry, or choose another id")
+    return ConflictError(
+        f"{failure} still has its entries; run a garbage collection there, or choose another id"
+    )

@@ -381,14 +381,14 @@ MUTANTS = [
         "a bookie replaces one with given-up entries, and serves those of an earlier ledger with that id",
         lambda: patch.multiple(MembershipCheck, before_copy=AsyncMock(), after_copy=AsyncMock()),
         "losses after a reuse",
-        50,
+        150,
     ),
     Mutant(
         "O54",
         "replace-bookie accepts a bookie with another ledger, if its entries of this one were given up",
         lambda: patch.object(MembershipCheck, "without_copy", AsyncMock()),
         "losses after a reuse",
-        200,
+        400,
     ),
 ]
 

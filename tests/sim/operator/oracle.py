@@ -212,7 +212,10 @@ class Oracle:
         end = before.last_entry_id + 1 if before.closed else before.last_segment.first_entry_id
         others = [each for each in self.ledgers.values() if each.path == ledger.path and each is not ledger]
         for entry_id in range(end if others else 0):
-            for new in set(ledger.write_set(entry_id)).difference(_write_set(before, entry_id)):
+            sources = _write_set(before, entry_id)
+            if ledger.unannounced and any(self.has(b, other, entry_id) for b in sources for other in others):
+                continue  # the limit in `check_read` applies to a source, and a copy reads like any reader
+            for new in set(ledger.write_set(entry_id)).difference(sources):
                 self._world.covered["bookie joins a reused id"] += 1
                 is_given_up = entry_id in LossRecord.of(ledger.metadata).entries
                 self._world.covered["bookie joins a reused id after a loss"] += is_given_up

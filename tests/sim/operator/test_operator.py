@@ -60,6 +60,8 @@ def test_no_invariant_breaks(profile, seed):
         pytest.param(1389, "reused ids", id="the earlier writer continues after its leftovers"),
         pytest.param(1448, "reused ids", id="a new writer adds during the final check of a deletion"),
         pytest.param(4366, "reused ids", id="both writers add while the bookies cannot read the store"),
+        pytest.param(268, "losses after a reuse", id="the source of a copy has missed an unannounced reuse"),
+        pytest.param(276, "losses after a reuse", id="only unresponsive bookies know the id"),
     ],
 )
 def test_no_invariant_breaks_in_a_rare_case(seed, profile):
