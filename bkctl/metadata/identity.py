@@ -43,10 +43,11 @@ from bkctl.metadata.migration_guard import reading_ahead
 from bkctl.metadata.retry import RETRY_DELAY_S, RetryPolicy, is_temporary
 from bkctl.metadata.watcher import watching
 from bkctl.metadata.wrapped_tree import WrappedTree
-from bkctl.runtime.tasks import cancel, supervised
+from bkctl.runtime.tasks import cancel, supervised, wait_for
 
 # A new session can be rejected once or twice, for example until its expired ticket has been renewed.
 _REJECTIONS_MAX = 5
+_CHECK_S = 10.0  # no watch reports a revoked permission
 
 log = logging.getLogger(__name__)
 
@@ -227,6 +228,7 @@ class IdentityGuard(WrappedTree):
         self._rejections = 0  # the consecutive attempts to reopen that have failed permanently
         self._rejection = MetadataStoreError()  # the latest reason, which counts while `_rejected` is set
         self._rejected = asyncio.Event()
+        self._listeners: dict[Callable[[BkctlError], None], None] = {}  # an ordered set
         self._watching: asyncio.Task[None] | None = None
         tree.on_session(self._count_state_change)
 
@@ -264,6 +266,7 @@ class IdentityGuard(WrappedTree):
             raise copy.copy(self._rejection)  # so that the callers do not share one traceback
 
     async def close(self) -> None:
+        self._listeners.clear()
         try:
             await cancel([self._watching])
         finally:
@@ -286,22 +289,33 @@ class IdentityGuard(WrappedTree):
         remedy = f"check where {self._uri.text} leads, or connect again to accept it"
         require_same_cluster(self._instance_id, found, "this session", remedy)
 
-    async def _report_permanent_error(self, failures: asyncio.Queue[BkctlError]) -> None:
+    def on_permanent_error(self, listener: Callable[[BkctlError], None]) -> None:
+        """Call `listener` once if the session fails permanently, even while it sends no other requests."""
+        if not self._listeners:
+            self._watching = asyncio.create_task(self._watch(), name="watch the instance id")
+        self._listeners[listener] = None
+
+    async def _watch(self) -> None:
         """Read the instance id after each change and each interruption, until that fails permanently."""
         while True:
             changed = asyncio.Event()
             try:
                 with watching(self._tree, changed) as watcher:
                     await RetryPolicy(self, None).call(partial(self._check_instance_id, watcher))
-                    await changed.wait()
+                    await wait_for(changed, _CHECK_S)
             except MetadataStoreError as error:
                 if not is_temporary(error):
-                    failures.put_nowait(error)
+                    listeners, self._listeners = self._listeners, {}
+                    for listener in listeners:
+                        listener(error)
                     return
                 await asyncio.sleep(RETRY_DELAY_S)
 
     async def _check_instance_id(self, watcher: Watcher) -> None:
         self._require_accepted()
+        if self._instance_id is None:  # a cluster may have been created since
+            self.admit(await identify(self._tree, self._uri.root))
+            return
         try:
             node = await self._tree.get(self._path, watcher)
         except NoNodeError:
@@ -313,6 +327,8 @@ class IdentityGuard(WrappedTree):
 
     def admit(self, found: str | None) -> None:
         """Check the first cluster that the session reaches. Raises WrongClusterError."""
+        if (failures := _failures.get()) is not None:
+            self.on_permanent_error(failures.put_nowait)
         if found is None:
             return
         if self._required:
@@ -321,9 +337,6 @@ class IdentityGuard(WrappedTree):
         if self._check is not None:
             self._check.verify(found)
         self._instance_id = found
-        if (failures := _failures.get()) is not None and self._watching is None:
-            reporting = self._report_permanent_error(failures)
-            self._watching = asyncio.create_task(reporting, name="watch the instance id")
 
     @contextlib.contextmanager
     def _writing(self, path: str, data: bytes) -> Iterator[None]:
@@ -405,3 +418,11 @@ class IdentityGuard(WrappedTree):
                 if op.path == self._path and not (isinstance(op, CreateOp) and self._instance_id):
                     stack.enter_context(self._writing(op.path, b"" if isinstance(op, DeleteOp) else op.data))
             await self._tree.multi(ops)
+
+
+def on_permanent_error(tree: MetadataTree, listener: Callable[[BkctlError], None]) -> None:
+    """Apply `IdentityGuard.on_permanent_error` if the tree has a guard."""
+    while isinstance(tree, WrappedTree):
+        if isinstance(tree, IdentityGuard):
+            tree.on_permanent_error(listener)
+        tree = tree.wrapped

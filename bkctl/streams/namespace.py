@@ -26,6 +26,7 @@ from bkctl.client.options import ClientOptions
 from bkctl.client.settings import ClientSettings
 from bkctl.errors import (
     BadInputError,
+    BkctlError,
     ClientClosedError,
     EntryGivenUpError,
     MetadataStoreError,
@@ -37,6 +38,7 @@ from bkctl.formats.dlsn import FIRST, Dlsn
 from bkctl.formats.log_binding import Binding
 from bkctl.formats.service_uri import Driver, ServiceUri
 from bkctl.metadata.api import MetadataTree, SessionState
+from bkctl.metadata.identity import on_permanent_error
 from bkctl.metadata.migration_guard import guard_of
 from bkctl.metadata.retry import STORE_UNAVAILABLE
 from bkctl.metadata.store import MetadataStore
@@ -350,6 +352,7 @@ class LogNamespace:
             raise
         lifetime = WriterLifetime(sender, ledgers, lock, self.client.settings, self._forget_writer)
         self._writers[lifetime] = None
+        on_permanent_error(self.client.metadata.tree, self._stop_writers)
         if lock.has_expired:  # while the stream was being recovered
             self.store.spawn(lifetime.reacquire_lock())
         return LogWriter(lifetime)
@@ -361,6 +364,10 @@ class LogNamespace:
             if writer.sender.name == name and writer.ending.started:
                 with suppress(TimeoutError):
                     await running_time.wait_for(writer.ended.wait(), self._limit_s)
+
+    def _stop_writers(self, error: BkctlError) -> None:
+        for writer in list(self._writers):
+            writer.sender.stop(error)
 
     def _forget_writer(self, writer: WriterLifetime) -> None:
         self._writers.pop(writer, None)

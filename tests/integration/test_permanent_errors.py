@@ -7,6 +7,7 @@ from functools import partial
 
 import pytest
 from kazoo.client import KazooClient
+from kazoo.security import make_digest_acl
 
 from bkctl.cli.exit_codes import ExitCode
 from tests.support.cluster import Cluster
@@ -80,8 +81,10 @@ def test_a_replaced_sqlite_file_ends_them(start_all, bkctl, tmp_path):
 
 
 @pytest.mark.zookeeper
-@pytest.mark.parametrize("fault", ["replaced", "deleted"])
-def test_a_format_ends_them_without_an_interruption(start_all, tmp_path, zookeeper_server, fault):
+@pytest.mark.parametrize("fault", ["replaced", "deleted", "denied"])
+def test_a_change_of_the_store_ends_them_without_an_interruption(
+    start_all, tmp_path, zookeeper_server, fault
+):
     root = f"/{uuid.uuid4().hex}/ledgers"
     with Cluster(tmp_path, 2, uri=f"zk://{zookeeper_server.hosts}{root}") as cluster:
         started = start_all(cluster)
@@ -89,13 +92,22 @@ def test_a_format_ends_them_without_an_interruption(start_all, tmp_path, zookeep
             client.start()
             if fault == "replaced":
                 client.set(f"{root}/INSTANCEID", b"another")
-            else:
+            elif fault == "deleted":
                 client.delete(f"{root}/INSTANCEID")
+            else:
+                client.set_acls(f"{root}/INSTANCEID", [make_digest_acl("another", "user", all=True)])
             client.stop()
 
         if fault == "replaced":
             assert_all_end(started, ExitCode.REFUSED, "this cluster is another")
+        elif fault == "denied":
+            assert_all_end(started, ExitCode.NOT_AUTHORISED, "denies access")
         else:
             exporter, _ = started.pop(EXPORTER)
             assert_all_end(started, ExitCode.NOT_FOUND, "restore a backup")
             assert exporter.poll() is None, "its metrics report the missing cluster"
+            with closing(KazooClient(zookeeper_server.hosts)) as client:
+                client.start()
+                client.create(f"{root}/INSTANCEID", b"another")
+                client.stop()
+            assert exporter.wait(COMMAND_TIMEOUT_S) == ExitCode.REFUSED

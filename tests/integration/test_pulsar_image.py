@@ -14,6 +14,7 @@ import pytest
 from bkctl.__main__ import main
 from bkctl.types import Address
 from tests.support.certificates import authority
+from tests.support.child_site import local_network, python_path
 from tests.support.http_client import http_request
 from tests.support.polling import eventually
 from tests.support.ports import free_port
@@ -45,6 +46,8 @@ class Container:
         self._environment = {
             "PATH": os.pathsep.join([str(directory), str(Path(sys.executable).parent), os.defpath]),
             "HOME": str(directory),
+            "PYTHONPATH": python_path(),
+            local_network.VARIABLE: local_network.network_namespace(),
             "httpServerPort": str(self.http.port),
             "BK_bookiePort": str(free_port()),
             **variables,

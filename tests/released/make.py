@@ -23,6 +23,7 @@ from pathlib import Path
 
 from tests.released.offered import GOLDEN_JSON, GOLDEN_METRICS
 from tests.released.stored import HERE, packed, user_files
+from tests.support.child_site import python_path
 from tests.support.child_site.local_network import installer_environment
 
 REPOSITORY = HERE.parents[1]
@@ -54,7 +55,7 @@ class Release:
         self.python = interpreter_of(directory)  # some releases keep their installers in `tests`
         shutil.rmtree(directory / "tests")  # the tests come from this tree
         self._environment = {key: value for key, value in os.environ.items() if not key.startswith("BKCTL_")}
-        self._environment["PYTHONPATH"] = f"{directory}:{REPOSITORY}"
+        self._environment["PYTHONPATH"] = python_path(directory, REPOSITORY)
         where = self.run("-c", "import bkctl; print(bkctl.__file__)", cwd=directory.parent).decode()
         assert where.startswith(str(directory)), f"that would be {where}"
 

@@ -52,7 +52,8 @@ _ERRORS: dict[type[Exception], tuple[type[BkctlError], str]] = {
         MetadataAccessError,
         "ZooKeeper denies access to {path}; set bkctl.zookeeperUser to a user with access",
     ),
-    zk.AuthFailedError: (MetadataAccessError, "ZooKeeper refused to authenticate this client"),
+    # The session ends with this error. Whether it is permanent shows when the next session is opened.
+    zk.AuthFailedError: (MetadataLostError, "ZooKeeper refused to authenticate this client"),
     zk.InvalidACLError: (
         MetadataAccessError,
         "cannot create {path}: zkEnableSecurity requires an authenticated ZooKeeper session; set "

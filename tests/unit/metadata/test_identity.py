@@ -151,3 +151,13 @@ async def test_callers_wait_for_a_new_session_unless_the_store_keeps_rejecting_i
     await store.tree.connected()
     assert await store.instance_id()
     await store.close()
+
+
+async def test_a_stream_writer_ends_once_its_cluster_is_replaced(tmp_path):
+    uri = f"sqlite://{tmp_path}/metadata.db"
+    await create_cluster(uri)
+    async with await LogNamespace.open(uri, bind=True) as logs:
+        writer = await logs.writer("orders")
+        await logs.client.metadata.tree.wrapped.set("/ledgers/INSTANCEID", b"another", ANY_VERSION)
+        with pytest.raises(WrongClusterError, match="this cluster is another"):
+            await writer.wait_closed()
