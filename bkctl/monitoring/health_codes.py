@@ -164,7 +164,7 @@ _ALL = (
         Severity.ERROR,
         "A ledger directory has failed, or an operator has taken it offline. The bookie continues with its "
         "other directories. This is a warning, unless ledgers are under-replicated and no autorecovery "
-        "restores them. Replace the disk, and run `bkctl disk online`.",
+        "restores them. Keep the disk until they are restored. Then replace it, and run `bkctl disk online`.",
         "bkctl disk list {subject}",
     ),
     Explanation(
