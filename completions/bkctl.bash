@@ -102,7 +102,7 @@ _bkctl_node() { # PATH: sets verbs, options (NAME=VALUES where they take one) an
     ' autorecovery delay') options='--dry-run --no-headers --query= -h --help' places='-' ;;
     ' autorecovery list') options='--bookie=@bookies --count --no-headers --query= -w --watch --refresh= -h --help' ;;
     ' autorecovery workers') options='--stuck-after= --no-headers --query= -w --watch --refresh= -h --help' ;;
-    ' autorecovery verify') options='--clear-healthy --dry-run --no-headers --query= -h --help' places='@ledgers...' ;;
+    ' autorecovery verify') options='--bookie=@bookies --clear-healthy --dry-run --no-headers --query= -h --help' places='@ledgers...' ;;
     ' autorecovery replicate') options='--rate= --ignore-space --dry-run --no-headers --query= -h --help' places='@ledgers...' ;;
     ' rack') verbs='show set delete check' aliases='list=show ls=show describe=show get=show info=show inspect=show rm=delete remove=delete del=delete verify=check' options='-h --help' ;;
     ' rack show') options='--no-headers --query= -w --watch --refresh= -h --help' ;;

@@ -881,6 +881,7 @@ complete -c bkctl -n '__bkctl_at autorecovery workers' -l query -x -d 'Print the
 complete -c bkctl -n '__bkctl_at autorecovery workers' -s w -l watch -d 'Repeat the command until Ctrl-C.'
 complete -c bkctl -n '__bkctl_at autorecovery workers' -l refresh -x -d 'With --watch: the time between two runs. Default: 2s.'
 complete -c bkctl -n '__bkctl_at autorecovery workers' -s h -l help -d 'Show this message and exit.'
+complete -c bkctl -n '__bkctl_at autorecovery verify' -l bookie -x -k -a '(__bkctl_values bookies)' -d 'Check all ledgers of this bookie, marked or not.'
 complete -c bkctl -n '__bkctl_at autorecovery verify' -l clear-healthy -d 'Remove the markers of fully replicated ledgers.'
 complete -c bkctl -n '__bkctl_at autorecovery verify' -l dry-run -d 'Describe the change without making it.'
 complete -c bkctl -n '__bkctl_at autorecovery verify' -l no-headers -d 'Omit the header of a table or of CSV.'

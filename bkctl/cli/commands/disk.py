@@ -134,8 +134,7 @@ def offline(
         note("its files are still open; 'bkctl disk list -o wide' shows when they are released")
     note("keep the disk until this ends: bkctl cluster wait-healthy --code LEDGERS_UNDERREPLICATED")
     # The bookie marks the ledgers in the background, so on a large cluster the wait could end before that.
-    listing = f"bkctl ledger list --bookie {bookie} -o name"
-    note(f"and until this succeeds: {listing} | bkctl autorecovery verify -")
+    note(f"and until this succeeds: bkctl autorecovery verify --bookie {bookie}")
     note(f"after replacing the disk: bkctl disk online {bookie} {found.path}")
 
 

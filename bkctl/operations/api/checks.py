@@ -150,6 +150,7 @@ class CheckOperations(AdminBase):
         self,
         ledgers: Iterable[int] | None = None,
         *,
+        bookie: str | None = None,
         clear_markers: bool = False,
         on_batch: "Callable[[list[ReplicationCheck]], None] | None" = None,
         progress: ProgressCallback | None = None,
@@ -158,6 +159,7 @@ class CheckOperations(AdminBase):
 
         Args:
             ledgers: The ledger ids, or None for all ledgers that are marked as under-replicated.
+            bookie: Instead of `ledgers`, selects all ledgers of this bookie, whether or not they are marked.
             clear_markers: Whether to remove the markers of ledgers that are fully replicated or deleted.
             on_batch: Receives the results as soon as they are known, instead of the returned list.
             progress: Receives progress events.
@@ -166,13 +168,19 @@ class CheckOperations(AdminBase):
             One result for each ledger.
 
         Raises:
+            BadInputError: Both `ledgers` and `bookie` are given.
             IncorrectParameterError: A ledger id is not an integer.
+            NotFoundError: The bookie is unknown.
         """
-        from bkctl.operations.bookies.verify import check_replication
+        from bkctl.operations.bookies.verify import check_replication, list_ledgers_of
 
         ledger_ids, done = None if ledgers is None else ledger_id_list(ledgers), 0
         checks = _ReplicationChecks()
         passing = ("whole",) if ledger_ids is not None and len(ledger_ids) == 1 else ("whole", "gone")
+        if bookie is not None:
+            if ledger_ids is not None:
+                raise BadInputError("give either ledgers or a bookie")
+            ledger_ids = await list_ledgers_of(self._store, parse_bookie_id(bookie), progress)
         await self._require_bookies()
         with report_step(progress, "ledgers", None if ledger_ids is None else len(ledger_ids)) as update:
             async with aclosing(check_replication(self._client, ledger_ids, clear=clear_markers)) as batches:

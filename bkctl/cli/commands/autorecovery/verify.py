@@ -59,6 +59,10 @@ def verify(
             metavar="[LEDGER...]", help="Ledger ids; - reads them from stdin. Default: all marked ledgers."
         ),
     ] = None,
+    bookie: Annotated[
+        str | None,
+        typer.Option("--bookie", metavar="BOOKIE", help="Check all ledgers of this bookie, marked or not."),
+    ] = None,
     clear_healthy: Annotated[
         bool, typer.Option("--clear-healthy", help="Remove the markers of fully replicated ledgers.")
     ] = False,
@@ -73,8 +77,8 @@ def verify(
     harmless; --clear-healthy removes it after the same check that the auditor runs. Markers for placement
     violations stay. `bkctl ledger verify` also reads the entries and compares them.
 
-    Exit code 7: ledgers are incomplete; else 9: some could not be checked; 3: the only ledger named does not
-    exist.
+    Exit code 7: ledgers are incomplete; else 9: some could not be checked; 3: the bookie, or the only ledger
+    named, does not exist.
     """
     wanted = parse_ledger_ids(ledgers) if ledgers else None
     if wanted == []:
@@ -82,12 +86,13 @@ def verify(
         return
     clear = clear_healthy and not is_dry_run()
     uri = metadata_uri_to_plan() if clear_healthy else metadata_uri()
-    states = run(_verify(uri, wanted, clear), busy=True)
+    states = run(_verify(uri, wanted, bookie, clear), busy=True)
     if clear_healthy and not clear:
         note("dry run: --clear-healthy removes the markers of the ledgers that lack no replica")
     summary = ", ".join(f"{states[state]:,} {state}" for state in _STATES if states[state])
     count = states.total()
-    note(f"{count_of(count, 'ledger')}: {summary}" if summary else "no ledger is marked")
+    nothing = "no ledger is marked" if bookie is None else f"{bookie} has no ledgers"
+    note(f"{count_of(count, 'ledger')}: {summary}" if summary else nothing)
     if states["incomplete"]:
         raise typer.Exit(ExitCode.INTEGRITY)
     if states["unknown"]:
@@ -96,7 +101,7 @@ def verify(
         raise typer.Exit(ExitCode.NOT_FOUND)
 
 
-async def _verify(uri: str, wanted: list[LedgerId] | None, clear: bool) -> Counter[str]:
+async def _verify(uri: str, wanted: list[LedgerId] | None, bookie: str | None, clear: bool) -> Counter[str]:
     states = Counter[str]()
     async with open_admin(uri) as admin:
         with open_ended_progress("checking ledgers") as update:
@@ -108,6 +113,6 @@ async def _verify(uri: str, wanted: list[LedgerId] | None, clear: bool) -> Count
                 writer.flush()
                 update(states.total(), f"checked, {states['incomplete']:,} incomplete")
 
-            await admin.check_replication(wanted, clear_markers=clear, on_batch=write)
+            await admin.check_replication(wanted, bookie=bookie, clear_markers=clear, on_batch=write)
             writer.end()
     return states
