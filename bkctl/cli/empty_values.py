@@ -21,10 +21,15 @@ _MAY_BE_EMPTY = (
 _SELECTS_CLUSTER = (*NAMES_CLUSTER, "--conf", "-conf")
 _LIST_METAVAR = re.compile("BOOKIE|LEDGER|DIR")  # other values, such as stream names, may contain commas
 
-# `--set KEY=` clears a setting, but these would then name another cluster or directories below /tmp.
-_CLEARED_TARGET = re.compile(
-    r"\s*(metadataServiceUri|zkServers|zkLedgersRootPath|journalDirector(y|ies)|ledgerDirectories)\s*=\s*"
-)
+# `--set KEY=` clears a setting, but these would then name another cluster or directories below /tmp, unless
+# an option provides the value.
+_OPTION_OF_TARGET = {
+    "metadataServiceUri": "--metadata-uri",
+    "zkLedgersRootPath": "--metadata-uri",
+    "journalDirectory": "--journal",
+    "journalDirectories": "--journal",
+    "ledgerDirectories": "--ledgers",
+}
 
 _Values = Mapping[click.Parameter, list[str]]
 
@@ -46,8 +51,9 @@ def find_empty_values(values: _Values, ignored: Collection[str]) -> tuple[str, .
     if named.difference(empty).intersection(_SELECTS_CLUSTER):  # as in -u "" -C prod, which needs no default
         empty = [name for name in empty if name not in NAMES_CLUSTER]
     for word in by_name["--set"][1] if "--set" in by_name else ():
-        if cleared := _CLEARED_TARGET.fullmatch(word):
-            empty.append(f"{cleared[1]} in --set")
+        key, is_assigned, value = map(str.strip, word.partition("="))
+        if is_assigned and not value and key in _OPTION_OF_TARGET and _OPTION_OF_TARGET[key] not in by_name:
+            empty.append(f"{key} in --set")
     return (*empty, *_empty_variables(by_name))
 
 

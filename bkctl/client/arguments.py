@@ -112,21 +112,25 @@ def optional(rule: Rule, default: object = None) -> Rule:
     return Rule(rule.expected, lambda value: default if value is None else rule.convert(value))
 
 
-def unless_empty(rule: Rule, default: object) -> Rule:
+def not_empty(rule: Rule, remedy: str = "") -> Rule:
+    """Return a rule that also rejects an empty or blank value, as from an unset variable."""
+
+    def convert(value: object) -> object:
+        converted = rule.convert(value)
+        if not (converted.strip() if isinstance(converted, str) else converted):
+            raise _MismatchError(value, f"an empty one{remedy}")
+        return converted
+
+    return Rule(rule.expected, convert)
+
+
+def unless_empty(rule: Rule, default: object = None) -> Rule:
     """Return a rule for a selection, which must not fall back to its default because it is empty or blank.
 
     None and the object `default` itself stand for the default.
     """
-
-    def convert(value: object) -> object:
-        if value is None or value is default:
-            return default
-        converted = rule.convert(value)
-        if not (converted.strip() if isinstance(converted, str) else converted):
-            raise _MismatchError(value, "an empty one; leave it out or pass None to get the default")
-        return converted
-
-    return Rule(rule.expected, convert)
+    convert = not_empty(rule, "; leave it out or pass None to get the default").convert
+    return Rule(rule.expected, lambda value: default if value is None or value is default else convert(value))
 
 
 def one_of(*rules: Rule) -> Rule:
@@ -240,6 +244,7 @@ NON_NEGATIVE_INT = integer(0)
 POSITIVE_INT = integer(1)
 COUNT_OR_DEFAULT = optional(NON_NEGATIVE_INT.then(lambda count: count or None))
 TEXT = Rule("a str", _text)
+PATH = Rule("a path", _text)
 BYTES = Rule("bytes", _bytes)
 FLAG = Rule("True or False", _flag)
 FUNCTION = satisfying("a function", callable)
@@ -252,7 +257,7 @@ _BY_TYPE: dict[object, Rule] = {
     str: TEXT,
     bytes: BYTES,
     Callable: FUNCTION,
-    os.PathLike: Rule("a path", _text),
+    os.PathLike: PATH,
     BinaryIO: with_method("a binary file", "read", "write"),
     Any: satisfying("anything", lambda _: True),
 }

@@ -521,6 +521,9 @@ def _settings(found: ConfigValues, source: SettingsSource) -> BookieSettings:
         values.setdefault("zk_timeout_ms", _OXIA_SESSION_MS)
     warnings, startup_errors = _check_other_keys(found)
     startup_errors += provider_errors
+    for key in ("journalDirectories", "ledgerDirectories"):
+        if key in found.assignments and key not in origins:
+            warnings.append(f"{found.text(key)[1]}: {key} is empty, so its default below /tmp applies")
     if not values.get("journal_write_data", True):
         warnings.append("journalWriteData=false: bkctl always journals every entry")
     if (permitted := values.get("permitted_users", ())) and (user := _user()) not in permitted:

@@ -48,7 +48,7 @@ class LedgerRoutes:
         if "ledger_id" not in request.query:
             return web.Response(status=404, text="Not ledger found. Should provide ledger_id=<id>")
         ledger_id = _number(request, "ledger_id", 0)
-        code, output = await self._commands.run("ledger", "delete", str(ledger_id), "--confirm", "1")
+        code, output = await self._commands.run("ledger", "delete", "--confirm", "1", "--", str(ledger_id))
         if code:
             return web.Response(status=404 if code == _NOT_FOUND else 500, text=output.strip())
         return json_response(f"Deleted ledger: {ledger_id}")

@@ -81,6 +81,6 @@ def _select_cluster(conf: Path) -> None:
     """Make the bookie's cluster and credentials the default of a command, unless variables select others."""
     from bkctl.config.bookie import load_bookie_settings
 
-    if not (os.environ.get("BKCTL_METADATA_URI") or os.environ.get("BKCTL_CONTEXT")):
+    if not os.environ.keys() & {"BKCTL_METADATA_URI", "BKCTL_CONTEXT"}:  # an empty one selects no default
         os.environ["BKCTL_METADATA_URI"] = load_bookie_settings(conf, {}).metadata_uri
         os.environ.setdefault("BKCTL_CLIENT_CONF", str(conf))

@@ -4,7 +4,7 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import TYPE_CHECKING, BinaryIO, Unpack
 
-from bkctl.client.arguments import POSITIVE_INT, checked, optional
+from bkctl.client.arguments import PATH, POSITIVE_INT, checked, not_empty, optional
 from bkctl.operations.api.base import AdminBase, changing, ledger_id_list, undoable
 from bkctl.operations.api.declaration import changes_only_files, unless_raised
 from bkctl.operations.files import FilePath
@@ -52,6 +52,7 @@ class BackupOperations(AdminBase):
         store = self._store
         return await save_backup(store.tree, store.uri, store.layout.manager, destination, progress)
 
+    @checked(directory=not_empty(PATH))
     @changing(succeeded=unless_raised, changes_cluster=changes_only_files)
     async def rotate_backups(
         self, directory: FilePath, *, keep: int | None = None, progress: ProgressCallback | None = None

@@ -133,11 +133,11 @@ class MaintenanceOperations(AdminBase):
 
         return await list_maintenance(self._store)
 
-    @checked(bookies=unless_empty(list_of(TEXT), ()))
+    @checked(bookies=unless_empty(list_of(TEXT)))
     async def plan_rolling_restart(
         self,
         restart: str | Callable[[BookieId], Awaitable[object]],
-        bookies: str | Iterable[str] = (),
+        bookies: str | Iterable[str] | None = None,
         *,
         resume: bool = False,
         start_over: bool = False,
@@ -168,7 +168,7 @@ class MaintenanceOperations(AdminBase):
         """
         from bkctl.operations.bookies.rolling_restart import plan_rolling_restart
 
-        named = parse_bookie_list(bookies)
+        named = parse_bookie_list(bookies or ())
         return await plan_rolling_restart(
             self._store, restart, named, resume=resume, start_over=start_over, progress=progress
         )

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from bkctl.operations.metadata.undo_records import UndoRecord
 
 
-@checked(ledger_ids=unless_empty(list_of(NON_NEGATIVE_INT), ()))
+@checked(ledger_ids=unless_empty(list_of(NON_NEGATIVE_INT)))
 class UndoOperations(AdminBase):
     """Operations for the undo log."""
 
@@ -74,7 +74,7 @@ class UndoOperations(AdminBase):
         self,
         record: "UndoRecord | FilePath",
         *,
-        ledger_ids: Iterable[int] = (),
+        ledger_ids: Iterable[int] | None = None,
         progress: ProgressCallback | None = None,
     ) -> "UndoPlan":
         """Check which changes of an undo record can be reverted.
@@ -97,7 +97,7 @@ class UndoOperations(AdminBase):
         """
         from bkctl.operations.metadata.undo_plans import UndoPlan, resolve_record, undo_record
 
-        only, found = tuple(ledger_id_list(ledger_ids)), resolve_record(record)
+        only, found = tuple(ledger_id_list(ledger_ids or ())), resolve_record(record)
         return UndoPlan(found, only, await undo_record(self._client, found, only, progress, apply=False))
 
     @undoable(succeeded=lambda result: not result.blocked, targets=("ledger_ids",))

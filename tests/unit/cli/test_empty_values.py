@@ -147,6 +147,7 @@ def test_an_empty_bookie_conf_does_not_select_the_current_context_for_a_shell_co
         "bookie maintenance start d --reason '' --dry-run",
         "bookie config set bookieId= -c {work}/f.conf --yes",
         "bookie format -c {work}/f.conf --set indexDirectories= --dry-run",
+        "bookie format -c {work}/f.conf --set zkServers= --dry-run",
         "context add new {uri} -C ''",
     ],
 )
@@ -198,11 +199,13 @@ def test_the_library_takes_no_empty_selection_for_its_default(cluster):
     cluster.done("ledger delete 1 3 --confirm 2")
     (record,) = (cluster.work / "state/bkctl/changes").glob("*.1.jsonl")
     with BlockingBookKeeperAdmin(cluster.uri) as admin:
-        for empty in "", [], set(), iter(()):
+        for empty in "", [], (), set(), iter(()):
             with pytest.raises(BadInputError):
                 admin.plan_undo(record, ledger_ids=empty)
             with pytest.raises(BadInputError):
                 admin.plan_rolling_restart("restart {bookie}", empty)
+        with pytest.raises(BadInputError, match="empty"):
+            admin.rotate_backups("", keep=1)
         assert admin.plan_undo(record, ledger_ids=None).steps == admin.plan_undo(record).steps
     for arguments in {"path": ""}, {"bind": True, "servers": ""}:
         with pytest.raises(BadInputError):

@@ -127,6 +127,15 @@ def test_a_random_value_changes_no_other_key(bkctl: Bkctl) -> None:
     assert codes == {0, 1}
 
 
+@pytest.mark.parametrize("variable", ["BKCTL_METADATA_URI", "BKCTL_CONTEXT"])
+def test_an_empty_variable_does_not_select_the_bookies_cluster(bkctl: Bkctl, uri: str, variable: str) -> None:
+    CONF.write_text(f"metadataServiceUri={uri}\n")
+    os.environ[variable] = ""
+    assert bkctl("__script", "bookkeeper", "bkctl", "autorecovery", "off").code == 2
+    del os.environ[variable]
+    assert bkctl("__script", "bookkeeper", "bkctl", "autorecovery", "off").code == 0
+
+
 def test_a_bookie_does_not_start_before_the_variables_name_a_store(bkctl: Bkctl) -> None:
     result = bkctl("__script", "pulsar", "bookie")
     assert (result.code, Path("data").exists()) == (1, False)

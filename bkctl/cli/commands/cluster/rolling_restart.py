@@ -115,7 +115,7 @@ def rolling_restart(
     plan = run_admin(
         uri,
         lambda admin, progress: admin.plan_rolling_restart(
-            command, bookies or (), resume=resume, start_over=start_over, progress=progress
+            command, bookies or None, resume=resume, start_over=start_over, progress=progress
         ),
     )
     if plan.resumed is not None:

@@ -208,7 +208,7 @@ def apply(
     chosen.require_undoable()
     uri = metadata_uri_to_plan()
     planned = run_admin(
-        uri, lambda admin, progress: admin.plan_undo(chosen, ledger_ids=only or (), progress=progress)
+        uri, lambda admin, progress: admin.plan_undo(chosen, ledger_ids=only or None, progress=progress)
     )
     steps = planned.steps
     wanted = sum(step.wanted for step in steps)
