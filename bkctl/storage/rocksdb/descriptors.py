@@ -4,6 +4,7 @@ import errno
 import os
 import socket
 
+Channel = socket.socket
 LOOKUP_ONLY = os.O_DIRECTORY | getattr(os, "O_PATH", os.O_RDONLY)
 
 
@@ -13,12 +14,17 @@ def path_of_descriptor(fd: int) -> str | None:
     return path if os.path.islink(path) else None
 
 
-def send_descriptor(channel: socket.socket, fd: int) -> None:
+def new_channel() -> tuple[Channel, Channel]:
+    """Return the two ends of a local connection that can carry descriptors."""
+    return socket.socketpair()
+
+
+def send_descriptor(channel: Channel, fd: int) -> None:
     """Send a duplicate of a descriptor. Raises OSError."""
     socket.send_fds(channel, [b"\0"], [fd])
 
 
-def receive_descriptor(channel: socket.socket) -> int:
+def receive_descriptor(channel: Channel) -> int:
     """Receive the only descriptor in flight. Raises OSError."""
     _, fds, _, _ = socket.recv_fds(channel, 1, 1)
     if not fds:  # the kernel drops it if this process may not open another file

@@ -14,7 +14,6 @@ import itertools
 import logging
 import os
 import signal
-import socket
 import subprocess
 import sys
 import threading
@@ -28,7 +27,7 @@ from queue import SimpleQueue
 from typing import Any
 
 from bkctl.storage.pinned import Locate
-from bkctl.storage.rocksdb.descriptors import LOOKUP_ONLY, send_descriptor
+from bkctl.storage.rocksdb.descriptors import LOOKUP_ONLY, new_channel, send_descriptor
 from bkctl.storage.rocksdb.messages import receive, send
 
 log = logging.getLogger(__name__)
@@ -55,7 +54,7 @@ class _Process:
 
     def __init__(self, directory: Path) -> None:
         with ExitStack() as near, ExitStack() as far:
-            self._channel, far_channel = socket.socketpair()  # for descriptors
+            self._channel, far_channel = new_channel()
             near.enter_context(self._channel)
             self._idle, passed = list[tuple[int, int]](), [far.enter_context(far_channel).fileno()]
             self._opening = threading.Lock()  # so that each database gets its own directory

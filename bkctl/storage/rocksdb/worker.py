@@ -10,12 +10,11 @@ path that leads through this descriptor, and uses it unchanged, so it stays on i
 import fcntl
 import os
 import signal
-import socket
 import sys
 import threading
 from typing import Any
 
-from bkctl.storage.rocksdb.descriptors import path_of_descriptor, receive_descriptor
+from bkctl.storage.rocksdb.descriptors import Channel, path_of_descriptor, receive_descriptor
 from bkctl.storage.rocksdb.engine import Engine
 from bkctl.storage.rocksdb.messages import receive, send
 
@@ -29,7 +28,7 @@ def main(channel: int, *pipes: int) -> None:
     fcntl.fcntl(0, fcntl.F_SETOWN, os.getpid())
     fcntl.fcntl(0, fcntl.F_SETFL, os.O_ASYNC)
     sys.setswitchinterval(_SWITCH_INTERVAL_S)
-    databases = _Databases(socket.socket(fileno=channel))
+    databases = _Databases(Channel(fileno=channel))
     for requests, responses in zip(pipes[::2], pipes[1::2], strict=True):
         threading.Thread(target=_serve, args=(requests, responses, databases), daemon=True).start()
     os.read(0, 1)
@@ -39,7 +38,7 @@ def main(channel: int, *pipes: int) -> None:
 class _Databases:
     """The open databases, and the directories that contain them."""
 
-    def __init__(self, channel: socket.socket) -> None:
+    def __init__(self, channel: Channel) -> None:
         self._channel = channel
         self._engines: dict[int, Engine] = {}
         self._descriptors: dict[tuple[int, int], int] = {}  # by device and inode
