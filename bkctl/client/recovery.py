@@ -8,6 +8,7 @@ from typing import Any
 
 from bkctl.client.ensemble.actions import ActionRunner
 from bkctl.client.ensemble.bookie_watcher import BookieWatcher
+from bkctl.client.ensemble.join_check import JoinCheck
 from bkctl.client.read.window import DISTANT_S, ReadWindow
 from bkctl.client.settings import ClientSettings
 from bkctl.client.transport.channel import BookieChannel
@@ -165,6 +166,7 @@ class RecoveryRun:
             self._perform,
             store_timeout_ms=self._settings.store_patience_ms,
             crashed=self._fail,
+            join_check=JoinCheck(self._pool, self._ledger_id, metadata.value, recovery=True),
         )
         self._timeouts = AddTimeouts(self._settings.add_timeout_ms, machine.behind, self._channels)
         self._window = ReadWindow()

@@ -29,7 +29,7 @@ from typing import Any, Self
 from bkctl.client.arguments import payload_bytes, payload_list
 from bkctl.client.ensemble.actions import ActionRunner
 from bkctl.client.ensemble.bookie_watcher import BookieWatcher
-from bkctl.client.ensemble.eviction import evict_earlier_ledger
+from bkctl.client.ensemble.join_check import JoinCheck
 from bkctl.client.repair.backfill import Backfill
 from bkctl.client.settings import ClientSettings
 from bkctl.client.statistics import ClientCounters, count_error
@@ -152,9 +152,7 @@ class LedgerWriter:
             self._perform,
             crashed=self._crashed,
             is_optional=lambda: self._adds.change_is_optional,
-            prepare_join=partial(evict_earlier_ledger, pool, ledger_id, metadata.value)
-            if may_reuse_id
-            else None,
+            join_check=JoinCheck(pool, ledger_id, metadata.value, is_generated=not may_reuse_id),
         )
         self._guard = self._actions.guard
         self._holds: list[asyncio.TimerHandle] = []  # the timers of `_HELD_S`, oldest first

@@ -42,12 +42,13 @@ class ChooseReplacements:
 
     The driver responds with `replacements_chosen` or `replacements_unknown`. If the change is `dispensable`,
     every entry reaches its ack quorum without it, so the driver should report no replacement rather than
-    wait.
+    wait. A recovery always waits, and sets `has_quorum` instead.
     """
 
     failed: dict[BookieIndex, BookieId]
     exclude: frozenset[BookieId]
     dispensable: bool = False
+    has_quorum: bool = False
 
 
 @dataclass(frozen=True, slots=True)

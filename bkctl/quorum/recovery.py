@@ -424,7 +424,15 @@ class LedgerRecovery:
     def _choose_replacements(self) -> list[Action]:
         self._replacing, self._failed = self._failed, {}
         self._excluded |= set(self._replacing.values())
-        return [ChooseReplacements(dict(self._replacing), frozenset(self._excluded.union(self.ensemble)))]
+        exclude = frozenset(self._excluded.union(self.ensemble))
+        return [
+            ChooseReplacements(dict(self._replacing), exclude, has_quorum=self._has_quorum(self.ensemble))
+        ]
+
+    def _has_quorum(self, ensemble: tuple[BookieId, ...]) -> bool:
+        """Return whether every write set has an ack quorum without the failed bookies."""
+        gone = [BookieIndex(i) for i, bookie_id in enumerate(ensemble) if bookie_id in self._excluded]
+        return self._schedule.keeps_ack_quorum_without(gone)
 
     def replacements_chosen(self, chosen: Mapping[BookieIndex, BookieId]) -> list[Action]:
         """Handle the result of ChooseReplacements. A position missing from `chosen` has no replacement."""
@@ -435,8 +443,7 @@ class LedgerRecovery:
         replaced = [index for index in self._replacing if ensemble[index] != self.ensemble[index]]
         if replaced:
             self._segments = with_ensemble(self._segments, first, ensemble)
-        gone = [BookieIndex(i) for i, bookie_id in enumerate(ensemble) if bookie_id in self._excluded]
-        if not self._schedule.keeps_ack_quorum_without(gone):
+        if not self._has_quorum(ensemble):
             names = ", ".join(sorted(self._replacing.values()))
             return self._abort(NotEnoughBookiesError(f"no bookie is left to replace {names}"))
         self._replacing = {}

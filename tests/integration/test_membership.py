@@ -1,6 +1,7 @@
 """The only spare has missed the reuse of a ledger id, and never serves the earlier ledger (I2)."""
 
 import asyncio
+import signal
 
 import pytest
 
@@ -105,3 +106,26 @@ async def test_a_writers_replacement_deletes_the_earlier_ledger(empty_cluster: C
         await asyncio.to_thread(empty_cluster.stop, "b")
         await ledger.add(b"current")
     assert await state(empty_cluster) == ({"a", "spare"}, [b"current"])
+
+
+@pytest.mark.parametrize("obstacle", ["paused deletions", "no response"])
+async def test_a_writer_continues_without_a_spare_that_may_keep_the_earlier_ledger(
+    empty_cluster: Cluster, obstacle: str
+) -> None:
+    await leave_deleted_ledger(empty_cluster)
+    sizes = {"ensemble_size": 2, "write_quorum_size": 2, "ack_quorum_size": 1}
+    async with await BookKeeper.connect(empty_cluster.uri) as client:
+        ledger = await client.create_ledger(ledger_id=LEDGER, **sizes)
+        await ledger.add(b"current")
+        await asyncio.to_thread(empty_cluster.start, "spare")
+        spare = empty_cluster["spare"].process
+        if obstacle == "paused deletions":
+            await asyncio.to_thread(empty_cluster.run, "gc", "pause", "--deletions")
+        else:
+            spare.send_signal(signal.SIGSTOP)
+        await asyncio.to_thread(empty_cluster.stop, "b")
+        while "spare" not in client.chooser.quarantined():
+            await ledger.add(b"current")
+        await ledger.close()
+        spare.send_signal(signal.SIGCONT)
+    assert await state(empty_cluster) == ({"a", "b"}, [b"deleted"] * 2 * COUNT)

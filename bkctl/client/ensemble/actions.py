@@ -9,10 +9,12 @@ Source: upstream MetadataUpdateLoop, ZooKeeperClient.
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Mapping
+from dataclasses import replace
 from functools import partial
 from typing import Any, Protocol
 
 from bkctl.client.ensemble.bookie_watcher import BookieWatcher
+from bkctl.client.ensemble.join_check import JoinCheck
 from bkctl.errors import (
     BkctlError,
     MetadataMigratingError,
@@ -59,7 +61,7 @@ class ActionRunner:
     `store_timeout_ms` limits how long a task waits for an unavailable metadata store. None waits
     indefinitely. `crashed` receives any unexpected error of a task or a timer, including a cancellation from
     outside, after which the state machine would wait forever. While `is_optional` returns True, a write that
-    the store rejects is repeated. `prepare_join` runs for each replacement before the metadata names it.
+    the store rejects is repeated. Each replacement must pass `join_check` before the metadata names it.
     """
 
     def __init__(
@@ -73,7 +75,7 @@ class ActionRunner:
         store_timeout_ms: float | None = None,
         crashed: Callable[[BaseException], None] | None = None,
         is_optional: Callable[[], bool] = lambda: False,
-        prepare_join: Callable[[BookieId], Awaitable[None]] | None = None,
+        join_check: JoinCheck,
     ) -> None:
         self._machine = machine
         self._ledger_id = ledger_id
@@ -83,7 +85,7 @@ class ActionRunner:
         self._store_timeout_ms = store_timeout_ms
         self._crashed = crashed
         self._is_optional = is_optional
-        self._prepare_join = prepare_join
+        self._join_check = join_check
         self._tasks: set[asyncio.Future[None]] = set()
         self._stopped = False
         self._unanswered = 0  # consecutive writes without a response
@@ -144,13 +146,14 @@ class ActionRunner:
         return asyncio.get_running_loop().call_later(delay_s, self.guard, callback, *arguments)
 
     async def announce_spare(self, spare: BookieId) -> Versioned[LedgerMetadata] | None:
-        """Announce a spare in the metadata and return that, or None if the ledger has changed.
+        """Announce a spare in the metadata and return that, or None if it is unfit or the ledger has changed.
 
         The state machine's own writes may run concurrently, and treat this one as any other conflict. Raises
         BkctlError.
         """
-        if self._prepare_join is not None:
-            await self._prepare_join(spare)
+        if not await self._join_check.admit(self._machine.metadata, spare, needed=False):
+            self._chooser.report_failure(spare)
+            return None
         known, current = self._machine.metadata, await self._ledgers.read(self._ledger_id)
         is_open = current.value.state is MetadataState.OPEN and is_same_ledger(current.value, known)
         if not is_open or current.value.last_segment != known.last_segment:
@@ -171,7 +174,7 @@ class ActionRunner:
     async def _choose(self, action: ChooseReplacements) -> None:
         machine = self._machine
         try:
-            chosen = await self._replacements(action)
+            chosen = await self._admitted_replacements(action)
         except NotEnoughBookiesError as error:  # the ledger continues for as long as it has an ack quorum
             log.warning("ledger %d: no ensemble change: %s", self._ledger_id, error)
             self._perform(machine.replacements_chosen, {})
@@ -181,9 +184,23 @@ class ActionRunner:
             else:
                 self._perform(machine.replacements_unknown, error)
         else:
-            if self._prepare_join is not None:
-                await asyncio.gather(*map(self._prepare_join, chosen.values()))
             self._perform(machine.replacements_chosen, chosen)
+
+    async def _admitted_replacements(self, action: ChooseReplacements) -> dict[BookieIndex, BookieId]:
+        """Choose replacements, and choose again without those that fail the check."""
+        needed = not (action.dispensable or action.has_quorum)
+        admit = partial(self._join_check.admit, self._machine.metadata, needed=needed)
+        while True:
+            chosen = await self._replacements(action)
+            admitted = await asyncio.gather(*map(admit, chosen.values()))
+            rejected = [
+                each for each, may_join in zip(chosen.values(), admitted, strict=True) if not may_join
+            ]
+            if not rejected:
+                return chosen
+            for bookie_id in rejected:
+                self._chooser.report_failure(bookie_id)
+            action = replace(action, exclude=action.exclude.union(rejected))
 
     async def _replacements(self, action: ChooseReplacements) -> dict[BookieIndex, BookieId]:
         """Choose replacements, waiting for bookies that re-register after a metadata store outage."""

@@ -248,7 +248,7 @@ def test_bk355_bk581_a_replaced_bookie_stays_local_until_the_close() -> None:
     recovery = _reading()
     _read(recovery, 4, _entry(4, 3))
     (choose,) = recovery.failed(C, 4, WriteError("disk"))
-    assert choose == ChooseReplacements({2: C}, frozenset({A, B, C}))
+    assert choose == ChooseReplacements({2: C}, frozenset({A, B, C}), has_quorum=True)
     actions = recovery.replacements_chosen({BookieIndex(2): D})
     assert not _of(actions, WriteMetadata)
     assert [send.bookie_id for send in _of(actions, SendAdds)] == [D]
@@ -373,7 +373,9 @@ def test_a_bookie_that_fails_after_the_ack_quorum_is_replaced_with_the_next_rewr
     recovery.stored(B, 4, 4)
     assert recovery.failed(C, 4, LOST) == []
     actions = _read(recovery, 5, _entry(5, 3))
-    assert _of(actions, ChooseReplacements) == [ChooseReplacements({2: C}, frozenset({A, B, C}))]
+    assert _of(actions, ChooseReplacements) == [
+        ChooseReplacements({2: C}, frozenset({A, B, C}), has_quorum=True)
+    ]
     assert {send.bookie_id for send in _of(actions, SendAdds)} == {A, B}
     (send,) = _of(recovery.replacements_chosen({BookieIndex(2): D}), SendAdds)
     assert (send.bookie_id, send.first_entry_id, send.last_entry_id) == (D, 5, 5)
