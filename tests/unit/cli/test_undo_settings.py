@@ -16,6 +16,7 @@ from bkctl.operations.metadata.later_changes import operations_after
 from bkctl.operations.metadata.undo_log import undo_files
 from bkctl.runtime.timestamps import iso_time
 from bkctl.types import MetadataState
+from tests.support.sweeps import sweep
 from tests.unit.cli.conftest import Bkctl, Result
 from tests.unit.cli.json_output import items
 from tests.unit.cli.metadata_fixtures import create_ledgers, in_store
@@ -67,7 +68,7 @@ def _set_first(site: Site, line: str) -> str:
     return site.newest_run()
 
 
-@pytest.mark.parametrize(("line", "path"), _FIRST_VALUES.items())
+@sweep(("line", "path"), _FIRST_VALUES.items())
 def test_a_first_value_is_undone_and_redone(site: Site, line: str, path: str) -> None:
     run = _set_first(site, line)
     value = site.data(path)
@@ -83,7 +84,7 @@ def test_a_first_value_is_undone_and_redone(site: Site, line: str, path: str) ->
 
 
 @pytest.mark.parametrize("change", ["rewritten", "created again"])
-@pytest.mark.parametrize(("line", "path"), list(_FIRST_VALUES.items())[:5])
+@sweep(("line", "path"), list(_FIRST_VALUES.items())[:5])
 def test_a_first_value_that_another_client_has_changed_stays(
     site: Site, line: str, path: str, change: str
 ) -> None:
