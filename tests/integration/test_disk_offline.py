@@ -1,7 +1,9 @@
 """The commands that `disk offline` prints succeed only when the disk is no longer needed."""
 
 import re
+import sqlite3
 import subprocess
+from contextlib import closing
 
 from tests.support.bookie_process import numbered
 from tests.support.forking.process import path_with_bkctl
@@ -31,3 +33,7 @@ def test_the_printed_commands_succeed_only_after_re_replication(bkctl, uri, empt
     spare.start()
     assert (exit_code(wait), exit_code(check)) == (0, 0)
     assert len(empty_cluster.items("ledger", "list", "--bookie", spare.name)) == 1
+
+    with closing(sqlite3.connect(empty_cluster.directory / "metadata.db")) as store, store:
+        store.execute("UPDATE node SET data = x'00' WHERE name = 'L0000'")
+    assert exit_code(check) == 9, "a ledger with corrupt metadata may still need the disk"

@@ -21,7 +21,6 @@ from bkctl.metadata.store import MetadataStore
 from bkctl.operations.bookies.common import find_unknown_bookies
 from bkctl.operations.bookies.move_window import ledgers_at_once
 from bkctl.operations.bookies.recover import find_affected_ledgers, require_known
-from bkctl.operations.ledgers.scan import LedgerFilter, SkipReport, select_ledgers
 from bkctl.operations.progress import ProgressCallback, report_step
 from bkctl.replicas.fragments import LedgerFragment
 from bkctl.replicas.reader import ReplicaReader
@@ -270,11 +269,11 @@ def _by_bookie(fragments: Sequence[LedgerFragment]) -> list[MissingEntries]:
 async def list_ledgers_of(
     store: MetadataStore, bookie_id: BookieId, progress: ProgressCallback | None
 ) -> list[LedgerId]:
-    """Return the ledgers of a bookie. Raises NotFoundError, so that a mistyped id cannot pass a check."""
-    skipped = SkipReport(progress)
-    groups = select_ledgers(store.ledgers, LedgerFilter.of(None, bookie_id, None), skipped, progress)
-    ledger_ids = [ledger_id async for group in groups for ledger_id, _ in group]
-    skipped.finish()
-    if not ledger_ids:
+    """Return the ledgers of a bookie, and those whose corrupt metadata may name it.
+
+    Raises NotFoundError, so that a mistyped id cannot pass a check.
+    """
+    found = await find_affected_ledgers(store, frozenset([bookie_id]), progress=progress)
+    if not found.count:
         await require_known(store, frozenset([bookie_id]))
-    return ledger_ids
+    return sorted({*found.sizes, *found.corrupt})

@@ -81,7 +81,7 @@ def verify(
     named, does not exist.
     """
     wanted = parse_ledger_ids(ledgers) if ledgers else None
-    if wanted == []:
+    if wanted == [] and bookie is None:
         report_empty_list("MarkedLedgerVerificationList")
         return
     clear = clear_healthy and not is_dry_run()
