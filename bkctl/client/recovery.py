@@ -166,7 +166,9 @@ class RecoveryRun:
             self._perform,
             store_timeout_ms=self._settings.store_patience_ms,
             crashed=self._fail,
-            join_check=JoinCheck(self._pool, self._ledger_id, metadata.value, recovery=True),
+            join_check=JoinCheck(
+                self._pool, self._ledger_id, metadata.value, self._chooser.report_failure, is_recovery=True
+            ),
         )
         self._timeouts = AddTimeouts(self._settings.add_timeout_ms, machine.behind, self._channels)
         self._window = ReadWindow()

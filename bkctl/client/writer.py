@@ -152,7 +152,9 @@ class LedgerWriter:
             self._perform,
             crashed=self._crashed,
             is_optional=lambda: self._adds.change_is_optional,
-            join_check=JoinCheck(pool, ledger_id, metadata.value, is_generated=not may_reuse_id),
+            join_check=JoinCheck(
+                pool, ledger_id, metadata.value, chooser.report_failure, is_chosen=may_reuse_id
+            ),
         )
         self._guard = self._actions.guard
         self._holds: list[asyncio.TimerHandle] = []  # the timers of `_HELD_S`, oldest first

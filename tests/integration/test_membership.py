@@ -110,7 +110,7 @@ async def test_a_writers_replacement_deletes_the_earlier_ledger(empty_cluster: C
 
 @pytest.mark.parametrize("obstacle", ["paused deletions", "no response"])
 async def test_a_writer_continues_without_a_spare_that_may_keep_the_earlier_ledger(
-    empty_cluster: Cluster, obstacle: str
+    empty_cluster: Cluster, obstacle: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     await leave_deleted_ledger(empty_cluster)
     sizes = {"ensemble_size": 2, "write_quorum_size": 2, "ack_quorum_size": 1}
@@ -124,7 +124,7 @@ async def test_a_writer_continues_without_a_spare_that_may_keep_the_earlier_ledg
         else:
             spare.send_signal(signal.SIGSTOP)
         await asyncio.to_thread(empty_cluster.stop, "b")
-        while "spare" not in client.chooser.quarantined():
+        while "spare" not in client.chooser.quarantined() and "earlier ledger" not in caplog.text:
             await ledger.add(b"current")
         await ledger.close()
         spare.send_signal(signal.SIGCONT)

@@ -152,7 +152,6 @@ class ActionRunner:
         BkctlError.
         """
         if not await self._join_check.admit(self._machine.metadata, spare, needed=False):
-            self._chooser.report_failure(spare)
             return None
         known, current = self._machine.metadata, await self._ledgers.read(self._ledger_id)
         is_open = current.value.state is MetadataState.OPEN and is_same_ledger(current.value, known)
@@ -198,8 +197,6 @@ class ActionRunner:
             ]
             if not rejected:
                 return chosen
-            for bookie_id in rejected:
-                self._chooser.report_failure(bookie_id)
             action = replace(action, exclude=action.exclude.union(rejected))
 
     async def _replacements(self, action: ChooseReplacements) -> dict[BookieIndex, BookieId]:

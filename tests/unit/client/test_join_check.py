@@ -8,7 +8,7 @@ from tests.unit.client.fake_cluster import FakeCluster
 
 pytestmark = pytest.mark.instant
 
-CHECKS = {"chosen id": {}, "generated id": {"is_generated": True}, "recovery": {"recovery": True}}
+CHECKS = {"chosen id": {"is_chosen": True}, "generated id": {}, "recovery": {"is_recovery": True}}
 
 # For each state of the spare, the checks that admit it with an ack quorum, and those that do without one.
 ADMITTED = {
@@ -17,8 +17,8 @@ ADMITTED = {
     "another ledger": (set(), {"recovery"}),
     "both ledgers": (set(), {"recovery"}),
     "entries of unknown origin": ({"recovery"}, {"recovery"}),
-    "silent": ({"generated id"}, {*CHECKS}),
-    "down": ({"generated id"}, {*CHECKS}),
+    "silent": ({"generated id", "recovery"}, {*CHECKS}),
+    "down": ({"generated id", "recovery"}, {*CHECKS}),
 }
 CONTENTS = {"own entries": Contents.OWN, "another ledger": Contents.OTHER, "both ledgers": Contents.MIXED}
 
@@ -38,10 +38,13 @@ async def test_who_admits_a_spare(state, needed):
         spare.contents = CONTENTS.get(state, Contents.UNKNOWN)
         spare.down, spare.silent, spare.timeout_s = state == "down", state == "silent", 5
 
-        admitting = set()
+        admitting, failed = set(), []
         for kind, options in CHECKS.items():
-            check = JoinCheck(client.pool, ledger_id, metadata, **options)
+            check = JoinCheck(client.pool, ledger_id, metadata, failed.append, **options)
             assert await check.admit(metadata, member, needed=needed)
             if await check.admit(metadata, name, needed=needed):
                 admitting.add(kind)
         assert admitting == ADMITTED[state][needed]
+        assert failed == ([name] if state in ("silent", "down") and not needed else []), (
+            "no other is quarantined"
+        )
