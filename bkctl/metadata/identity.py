@@ -164,6 +164,7 @@ def _unless_unwritable() -> Iterator[None]:
         log.warning("the instance id of the cluster was not saved: %s", error)
 
 
+Listener = Callable[[BkctlError], None]
 CheckLookup = Callable[[str], ClusterCheck | None]
 
 _lookup: ContextVar[CheckLookup | None] = ContextVar("cluster check", default=None)
@@ -228,7 +229,7 @@ class IdentityGuard(WrappedTree):
         self._rejections = 0  # the consecutive attempts to reopen that have failed permanently
         self._rejection = MetadataStoreError()  # the latest reason, which counts while `_rejected` is set
         self._rejected = asyncio.Event()
-        self._listeners: dict[Callable[[BkctlError], None], None] = {}  # an ordered set
+        self._listeners: dict[Listener, None] = {}  # an ordered set
         self._watching: asyncio.Task[None] | None = None
         tree.on_session(self._count_state_change)
 
@@ -289,11 +290,17 @@ class IdentityGuard(WrappedTree):
         remedy = f"check where {self._uri.text} leads, or connect again to accept it"
         require_same_cluster(self._instance_id, found, "this session", remedy)
 
-    def on_permanent_error(self, listener: Callable[[BkctlError], None]) -> None:
+    def on_permanent_error(self, listener: Listener) -> None:
         """Call `listener` once if the session fails permanently, even while it sends no other requests."""
         if not self._listeners:
             self._watching = asyncio.create_task(self._watch(), name="watch the instance id")
         self._listeners[listener] = None
+
+    def remove_listener(self, listener: Listener) -> None:
+        """Undo `on_permanent_error`. The watch ends with its last listener."""
+        self._listeners.pop(listener, None)
+        if not self._listeners and self._watching is not None:
+            self._watching.cancel()
 
     async def _watch(self) -> None:
         """Read the instance id after each change and each interruption, until that fails permanently."""
@@ -420,9 +427,10 @@ class IdentityGuard(WrappedTree):
             await self._tree.multi(ops)
 
 
-def on_permanent_error(tree: MetadataTree, listener: Callable[[BkctlError], None]) -> None:
-    """Apply `IdentityGuard.on_permanent_error` if the tree has a guard."""
+def identity_guard_of(tree: MetadataTree) -> IdentityGuard | None:
+    """Return the guard among the wrappers of `tree`, if there is one."""
     while isinstance(tree, WrappedTree):
         if isinstance(tree, IdentityGuard):
-            tree.on_permanent_error(listener)
+            return tree
         tree = tree.wrapped
+    return None

@@ -38,7 +38,7 @@ from bkctl.formats.dlsn import FIRST, Dlsn
 from bkctl.formats.log_binding import Binding
 from bkctl.formats.service_uri import Driver, ServiceUri
 from bkctl.metadata.api import MetadataTree, SessionState
-from bkctl.metadata.identity import on_permanent_error
+from bkctl.metadata.identity import identity_guard_of
 from bkctl.metadata.migration_guard import guard_of
 from bkctl.metadata.retry import STORE_UNAVAILABLE
 from bkctl.metadata.store import MetadataStore
@@ -97,6 +97,7 @@ class LogNamespace:
         self.binding = binding
         self.client = client
         self._tree = tree
+        self._guard = identity_guard_of(client.metadata.tree)
         self._shape = shape
         self._counters = NamespaceCounters()
         self.store = StreamStore(tree, path, client.settings.store_patience_ms)
@@ -352,7 +353,8 @@ class LogNamespace:
             raise
         lifetime = WriterLifetime(sender, ledgers, lock, self.client.settings, self._forget_writer)
         self._writers[lifetime] = None
-        on_permanent_error(self.client.metadata.tree, self._stop_writers)
+        if self._guard is not None:
+            self._guard.on_permanent_error(self._stop_writers)
         if lock.has_expired:  # while the stream was being recovered
             self.store.spawn(lifetime.reacquire_lock())
         return LogWriter(lifetime)
@@ -371,6 +373,8 @@ class LogNamespace:
 
     def _forget_writer(self, writer: WriterLifetime) -> None:
         self._writers.pop(writer, None)
+        if self._guard is not None and not self._writers:
+            self._guard.remove_listener(self._stop_writers)
 
     # -- reading -------------------------------------------------------------------------------------
 
