@@ -1,7 +1,10 @@
 """Checks the options of a command before it runs, so that no usage error follows a change."""
 
+import os
+import re
 from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
+from itertools import chain
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -24,6 +27,7 @@ if TYPE_CHECKING:
 
 _WORDS_KEY = "bkctl.words"  # in `click.Context.meta`: the words that each context has parsed
 
+_EMPTY_PART = re.compile(r"(^|[=,])\s*(,|$)")  # an empty word, assigned value or item
 _SELECTING = ("--filter", "--limit", "--query")
 
 
@@ -66,7 +70,10 @@ def check_columns(columns: "Sequence[Column]") -> None:
 
 def _check_empty_values(context: click.Context, ignored: Collection[str], *, changes: bool) -> None:
     values = _given_values(context)
-    if not values and not any(parameter.envvar for parameter in context.command.params):
+    variables = (each.envvar for each in context.command.params if isinstance(each.envvar, str))
+    texts = chain(*values.values(), (os.environ[name] for name in variables if name in os.environ))
+    global_options().empty_values = ()
+    if not any(map(_EMPTY_PART.search, texts)):  # most commands start faster without this import
         return
     from bkctl.cli.empty_values import find_empty_values, warn_of_empty_items
 
