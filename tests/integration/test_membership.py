@@ -118,14 +118,14 @@ async def test_a_writer_continues_without_a_spare_that_may_keep_the_earlier_ledg
         ledger = await client.create_ledger(ledger_id=LEDGER, **sizes)
         await ledger.add(b"current")
         await asyncio.to_thread(empty_cluster.start, "spare")
-        spare = empty_cluster["spare"].process
+        spare = empty_cluster["spare"]
         if obstacle == "paused deletions":
             await asyncio.to_thread(empty_cluster.run, "gc", "pause", "--deletions")
         else:
-            spare.send_signal(signal.SIGSTOP)
+            spare.signal(signal.SIGSTOP)
         await asyncio.to_thread(empty_cluster.stop, "b")
         while "spare" not in client.chooser.quarantined() and "earlier ledger" not in caplog.text:
             await ledger.add(b"current")
         await ledger.close()
-        spare.send_signal(signal.SIGCONT)
+        spare.signal(signal.SIGCONT)
     assert await state(empty_cluster) == ({"a", "b"}, [b"deleted"] * 2 * COUNT)
