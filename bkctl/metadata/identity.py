@@ -425,12 +425,3 @@ class IdentityGuard(WrappedTree):
                 if op.path == self._path and not (isinstance(op, CreateOp) and self._instance_id):
                     stack.enter_context(self._writing(op.path, b"" if isinstance(op, DeleteOp) else op.data))
             await self._tree.multi(ops)
-
-
-def identity_guard_of(tree: MetadataTree) -> IdentityGuard | None:
-    """Return the guard among the wrappers of `tree`, if there is one."""
-    while isinstance(tree, WrappedTree):
-        if isinstance(tree, IdentityGuard):
-            return tree
-        tree = tree.wrapped
-    return None

@@ -38,7 +38,7 @@ from bkctl.metadata.api import EventKind, MetadataTree, Node, Op, SessionState, 
 from bkctl.metadata.drivers.session import call_back
 from bkctl.metadata.migration_flag import MigrationFlag
 from bkctl.metadata.scan import read_nodes
-from bkctl.metadata.wrapped_tree import RelayedWatches, WrappedTree
+from bkctl.metadata.wrapped_tree import RelayedWatches, WrappedTree, find_wrapper
 from bkctl.runtime.tasks import together
 
 if TYPE_CHECKING:
@@ -411,8 +411,4 @@ def reading_ahead(tree: MetadataTree, *paths: str) -> contextlib.AbstractContext
 
 def guard_of(tree: MetadataTree) -> MigrationGuard | None:
     """Return the guard among the wrappers of `tree`, or None if the tree did not come from `make_tree`."""
-    while isinstance(tree, WrappedTree):
-        if isinstance(tree, MigrationGuard):
-            return tree
-        tree = tree.wrapped
-    return None
+    return find_wrapper(tree, MigrationGuard)

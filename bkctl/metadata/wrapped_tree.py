@@ -119,6 +119,18 @@ class WrappedTree(MetadataTree):
         return await self._tree.in_order(*reads)
 
 
+Wrapper = TypeVar("Wrapper", bound=WrappedTree)
+
+
+def find_wrapper(tree: MetadataTree, kind: type[Wrapper]) -> Wrapper | None:
+    """Return the outermost wrapper of this class, which may be `tree` itself, or None."""
+    while isinstance(tree, WrappedTree):
+        if isinstance(tree, kind):
+            return tree
+        tree = tree.wrapped
+    return None
+
+
 class RelayedWatches:
     """The pending watches that a wrapper has set on `tree` for its callers, so that it can withdraw them."""
 

@@ -38,10 +38,11 @@ from bkctl.formats.dlsn import FIRST, Dlsn
 from bkctl.formats.log_binding import Binding
 from bkctl.formats.service_uri import Driver, ServiceUri
 from bkctl.metadata.api import MetadataTree, SessionState
-from bkctl.metadata.identity import identity_guard_of
+from bkctl.metadata.identity import IdentityGuard
 from bkctl.metadata.migration_guard import guard_of
 from bkctl.metadata.retry import STORE_UNAVAILABLE
 from bkctl.metadata.store import MetadataStore
+from bkctl.metadata.wrapped_tree import find_wrapper
 from bkctl.runtime import running_time
 from bkctl.runtime.ending import Ending, at_exit
 from bkctl.runtime.tasks import supervised
@@ -97,7 +98,7 @@ class LogNamespace:
         self.binding = binding
         self.client = client
         self._tree = tree
-        self._guard = identity_guard_of(client.metadata.tree)
+        self._guard = find_wrapper(client.metadata.tree, IdentityGuard)
         self._shape = shape
         self._counters = NamespaceCounters()
         self.store = StreamStore(tree, path, client.settings.store_patience_ms)
