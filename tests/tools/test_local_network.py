@@ -78,7 +78,9 @@ def test_pytest_and_its_children_are_guarded():
 @pytest.mark.parametrize("host", ["127.0.0.2", "localhost"])
 def test_this_machine_is_reachable(host):
     with socket.create_server((host, 0)) as listener:
-        socket.create_connection((host, listener.getsockname()[1])).close()
+        address = listener.getsockname()
+        with socket.create_connection((host, address[1])) as connection:
+            assert connection.getpeername() == address
 
 
 def test_installers_keep_their_network():
