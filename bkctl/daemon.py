@@ -29,8 +29,8 @@ if TYPE_CHECKING:
     from bkctl.metadata.event_history import EventQueue
     from bkctl.metadata.store import MetadataStore
     from bkctl.server.event_reporter import EventReporter
-    from bkctl.server.lifecycle import BookieServer
     from bkctl.server.replay import ReplayCallback
+    from bkctl.server.start_stop import BookieServer
     from bkctl.types import BookieId
 
 log = logging.getLogger("bkctl.bookie")
@@ -146,8 +146,8 @@ async def _serve(
     from bkctl.client.factory import configure_process, open_store
     from bkctl.metadata.event_history import EventQueue
     from bkctl.server.event_reporter import EventReporter
-    from bkctl.server.lifecycle import stop_timeout_s
     from bkctl.server.sd_notify import notify_ready, notify_service_manager
+    from bkctl.server.start_stop import stop_timeout_s
 
     stopping = _stop_on_signals()
     if not settings.metadata_uri:
@@ -258,8 +258,8 @@ async def _start(
     from bkctl.server.environment import Environment
     from bkctl.server.event_reporter import report_failed_start
     from bkctl.server.identity import wait_for_own_host
-    from bkctl.server.lifecycle import start_bookie
     from bkctl.server.requests.auth_setup import Credentials
+    from bkctl.server.start_stop import start_bookie
     from bkctl.storage.fs import NativeFs
 
     credentials = Credentials.load(settings)

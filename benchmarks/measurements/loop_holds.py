@@ -37,8 +37,8 @@ from bkctl.metadata.store import MetadataStore
 from bkctl.replicas.checker import LedgerChecker
 from bkctl.runtime.python_gc import freeze_long_lived_objects
 from bkctl.server.environment import Environment
-from bkctl.server.lifecycle import BookieServer, start_bookie
 from bkctl.server.requests.connection_memory import POLL_BYTES
+from bkctl.server.start_stop import BookieServer, start_bookie
 from bkctl.storage.fs import NativeFs, OsFs
 from tests.support.zookeeper_server import ZooKeeperServer
 from tests.unit.monitoring.fake_source import bookie_id

@@ -15,7 +15,7 @@ from bkctl.metadata.api import SessionState
 from bkctl.metadata.event_history import EventQueue
 from bkctl.runtime.text import count_of
 from bkctl.server.disk_monitor import DirectoryRole, DirectoryState
-from bkctl.server.lifecycle import BookieServer
+from bkctl.server.start_stop import BookieServer
 from bkctl.types import BookieId
 
 _POLL_S = 1.0

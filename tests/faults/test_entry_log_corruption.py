@@ -16,7 +16,7 @@ from bkctl.metadata.drivers.memory import MemoryStore, MemoryTree
 from bkctl.metadata.store import MetadataStore
 from bkctl.offline.check.entry_log import verify
 from bkctl.offline.digests import KnownDigests
-from bkctl.server.lifecycle import BookieServer
+from bkctl.server.start_stop import BookieServer
 from bkctl.types import EntryId, LedgerId
 from tests.sim.disk import Disk
 from tests.sim.storage_node import StorageNode

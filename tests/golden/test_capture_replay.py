@@ -17,7 +17,7 @@ from bkctl.formats import request_v3 as v3
 from bkctl.formats.availability import Availability
 from bkctl.formats.frame import V3_FIRST_BYTE, FrameDecoder
 from bkctl.formats.pb import wire_pb2 as pb
-from bkctl.server.lifecycle import BookieServer
+from bkctl.server.start_stop import BookieServer
 from tests.support.embedded_bookie import running_bookie
 from tests.support.golden_data import fixture_path
 

@@ -24,8 +24,8 @@ from bkctl.server.directories import isolation, labels, markers
 from bkctl.server.gc import planner
 from bkctl.server.gc.add_throttle import AddThrottle
 from bkctl.server.gc.thread import GcThread
-from bkctl.server.lifecycle import BookieServer
 from bkctl.server.requests import memory_limiter
+from bkctl.server.start_stop import BookieServer
 from bkctl.storage.device.scheduler import IoClass
 from bkctl.types import DigestType, LedgerMetadata, MetadataState, Segment
 from tests.support.embedded_bookie import KEY, Wire, metadata_store, read, running_bookie

@@ -22,7 +22,7 @@ from bkctl.metadata.drivers.memory import MemoryStore, MemoryTree
 from bkctl.metadata.store import MetadataStore
 from bkctl.server.environment import Environment
 from bkctl.server.gc.replica_check import ListingPeers
-from bkctl.server.lifecycle import BookieServer, start_bookie
+from bkctl.server.start_stop import BookieServer, start_bookie
 from bkctl.storage.fs import Fs, OsFs
 from tests.support.inline_lookup import InlineLookup
 

@@ -8,7 +8,7 @@ Invariants:
 3. Corruption prevents a replay from starting, unless `skip_damaged` is set. All ledgers are then fenced and
    put in limbo, because the skipped records may have been an entry or a fence of any ledger.
 
-See `storage.ledger_storage`, `server.lifecycle`.
+See `storage.ledger_storage`, `server.start_stop`.
 """
 
 from collections import Counter

@@ -17,7 +17,7 @@ from bkctl.errors import BkctlError
 from bkctl.formats.entry_log import file_name
 from bkctl.formats.index import entry_key
 from bkctl.formats.small_files import decode_last_mark
-from bkctl.server.lifecycle import BookieServer, start_bookie
+from bkctl.server.start_stop import BookieServer, start_bookie
 from bkctl.storage.directory_storage import DirectoryStorage
 from bkctl.storage.disk_executor import offline_error
 from bkctl.storage.gc.directory import DirectoryCollector

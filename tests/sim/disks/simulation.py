@@ -17,7 +17,7 @@ from bkctl.formats.ledger_identity import MIXED, is_from_metadata
 from bkctl.metadata.store import MetadataStore
 from bkctl.runtime.timestamps import now_ms
 from bkctl.server.directories import labels
-from bkctl.server.lifecycle import BookieServer
+from bkctl.server.start_stop import BookieServer
 from bkctl.types import BookieId, DigestType, EntryId, MetadataState
 from tests.sim.disk import Loss
 from tests.sim.disks.bookie import Machine

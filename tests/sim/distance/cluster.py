@@ -19,7 +19,7 @@ from bkctl.formats import underreplication
 from bkctl.metadata.drivers import zookeeper
 from bkctl.metadata.drivers.memory import MemoryStore
 from bkctl.server import bookie
-from bkctl.server.lifecycle import start_bookie
+from bkctl.server.start_stop import start_bookie
 from bkctl.server.statistics import BookieStatistics
 from bkctl.streams import LogNamespace
 from tests.sim.disk import Disk

@@ -23,7 +23,7 @@ from bkctl.server.component import BookieView
 from bkctl.server.environment import Environment
 from bkctl.server.gc.status import GcPhase
 from bkctl.server.identity import DirectoryLocks
-from bkctl.server.lifecycle import BookieServer, start_bookie
+from bkctl.server.start_stop import BookieServer, start_bookie
 from bkctl.storage.fs import OsFs
 from bkctl.storage.journal.settings import JournalSettings
 from bkctl.storage.ledger_storage import LedgerStorage, StorageSettings

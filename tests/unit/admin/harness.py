@@ -10,7 +10,7 @@ from bkctl.client.repair.peers import ClientPeers
 from bkctl.formats.service_info import ADMIN_GRPC, HTTP
 from bkctl.metadata.drivers.memory import MemoryStore
 from bkctl.server.environment import Environment
-from bkctl.server.lifecycle import BookieServer, start_bookie
+from bkctl.server.start_stop import BookieServer, start_bookie
 from bkctl.storage.fs import OsFs
 from bkctl.types import Address
 from tests.support.embedded_bookie import Wire, metadata_store, settings_for

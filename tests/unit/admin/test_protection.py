@@ -24,7 +24,7 @@ from bkctl.errors import (
 )
 from bkctl.formats.service_info import ADMIN_GRPC, HTTP, BookieServiceInfo
 from bkctl.security.credentials import set_process_access
-from bkctl.server.lifecycle import BookieServer
+from bkctl.server.start_stop import BookieServer
 from bkctl.types import Address
 from tests.support.ports import free_port
 from tests.unit.admin.harness import administered_bookie

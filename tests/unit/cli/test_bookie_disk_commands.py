@@ -13,7 +13,7 @@ from bkctl.config.bookie import BookieSettings
 from bkctl.formats import cookie as cookie_format
 from bkctl.metadata.store import MetadataStore
 from bkctl.server.environment import Environment
-from bkctl.server.lifecycle import start_bookie
+from bkctl.server.start_stop import start_bookie
 from bkctl.storage.fs import OsFs
 from bkctl.types import BookieId, EntryId, LedgerId, LedgerMetadata, Segment
 from tests.support.embedded_bookie import Wire, add, entry, read, settings_for

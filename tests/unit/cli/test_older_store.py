@@ -12,7 +12,7 @@ from bkctl.errors import BookieStartError
 from bkctl.metadata.generations import Generations
 from bkctl.metadata.store import MetadataStore
 from bkctl.server.environment import Environment
-from bkctl.server.lifecycle import start_bookie
+from bkctl.server.start_stop import start_bookie
 from bkctl.storage.fs import OsFs
 from tests.support.embedded_bookie import settings_for
 from tests.support.oxia_server import OxiaServer

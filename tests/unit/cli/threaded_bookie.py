@@ -9,7 +9,7 @@ from typing import Any
 from bkctl.admin.component import AdminComponent
 from bkctl.metadata.store import MetadataStore
 from bkctl.server.environment import Environment
-from bkctl.server.lifecycle import BookieServer, start_bookie
+from bkctl.server.start_stop import BookieServer, start_bookie
 from bkctl.storage.fs import Fs, OsFs
 from tests.support.embedded_bookie import peers_of, settings_for
 

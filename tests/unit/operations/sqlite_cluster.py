@@ -8,7 +8,7 @@ from bkctl.client import BookKeeper
 from bkctl.metadata.store import MetadataStore
 from bkctl.operations import Notice, Progress
 from bkctl.server.environment import Environment
-from bkctl.server.lifecycle import BookieServer, start_bookie
+from bkctl.server.start_stop import BookieServer, start_bookie
 from bkctl.storage.fs import OsFs
 from bkctl.types import BookieId, EntryId, LedgerId, LedgerMetadata, Segment
 from tests.support.embedded_bookie import settings_for

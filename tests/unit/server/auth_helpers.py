@@ -12,7 +12,7 @@ from bkctl.formats.bookie_identity import BookieIdentity, BookieTarget
 from bkctl.formats.pb import wire_pb2 as pb
 from bkctl.security.digest_md5 import DigestClient
 from bkctl.security.tls import ReloadingContext
-from bkctl.server.lifecycle import BookieServer
+from bkctl.server.start_stop import BookieServer
 from bkctl.types import BookieId
 from tests.support.embedded_bookie import Wire, settings_for
 

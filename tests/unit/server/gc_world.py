@@ -15,7 +15,7 @@ from bkctl.metadata.drivers.memory import MemoryStore
 from bkctl.metadata.generations import Generations
 from bkctl.metadata.store import MetadataStore
 from bkctl.quorum.schedule import RoundRobinSchedule
-from bkctl.server.lifecycle import BookieServer
+from bkctl.server.start_stop import BookieServer
 from bkctl.types import BookieId, DigestType, EntryId, LedgerId, LedgerMetadata, MetadataState, Segment
 from tests.support.embedded_bookie import KEY, Wire, metadata_store, running_bookie
 from tests.support.packing import pack_entries

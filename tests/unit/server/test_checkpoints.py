@@ -8,7 +8,7 @@ import pytest
 
 from bkctl.formats.small_files import LogMark
 from bkctl.server.disk_monitor import DirectoryRole
-from bkctl.server.lifecycle import BookieServer
+from bkctl.server.start_stop import BookieServer
 from bkctl.storage.fs import OsFs
 from bkctl.storage.journal.files import read_last_marks
 from tests.support.embedded_bookie import KEY, entry, running_bookie

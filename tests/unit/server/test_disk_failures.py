@@ -21,7 +21,7 @@ from bkctl.metadata.drivers.memory import MemoryStore
 from bkctl.server import disk_checks
 from bkctl.server.disk_monitor import DiskMonitor
 from bkctl.server.environment import Environment
-from bkctl.server.lifecycle import BookieServer
+from bkctl.server.start_stop import BookieServer
 from bkctl.storage.fs import OsFs
 from tests.support.embedded_bookie import KEY, OWN_DISK, Wire, add, entry, fence, read, running_bookie
 from tests.support.polling import eventually_async

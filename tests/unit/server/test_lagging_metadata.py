@@ -7,7 +7,7 @@ import pytest
 from bkctl.metadata.api import Node, Watcher
 from bkctl.metadata.drivers.memory import MemoryStore, MemoryTree
 from bkctl.metadata.store import MetadataStore
-from bkctl.server.lifecycle import start_bookie
+from bkctl.server.start_stop import start_bookie
 from bkctl.storage.fs import OsFs
 from bkctl.types import BookieId, EntryId, LedgerId, LedgerMetadata, Segment
 from tests.support.embedded_bookie import Wire, add, metadata_store, settings_for

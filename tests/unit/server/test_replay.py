@@ -8,8 +8,8 @@ import pytest
 
 from bkctl.metadata.drivers.memory import MemoryStore
 from bkctl.server.environment import Environment
-from bkctl.server.lifecycle import start_bookie
 from bkctl.server.replay import ReplayLog, ReplayState
+from bkctl.server.start_stop import start_bookie
 from bkctl.storage.fs import OsFs
 from tests.support.embedded_bookie import Wire, add, metadata_store, running_bookie, settings_for
 

@@ -5,7 +5,7 @@ from pathlib import Path
 from unittest.mock import patch
 
 from bkctl.admin.http.command_runner import CommandRunner
-from bkctl.server.lifecycle import BookieServer
+from bkctl.server.start_stop import BookieServer
 from bkctl.types import BookieId, LedgerId
 from tests.support.http_client import HTTP, http_request
 from tests.unit.admin.harness import administered_bookie, http_address

@@ -21,7 +21,7 @@ from bkctl.errors import (
 )
 from bkctl.formats.result_code import ResultCode
 from bkctl.formats.service_info import BookieServiceInfo
-from bkctl.server.lifecycle import BookieServer
+from bkctl.server.start_stop import BookieServer
 from bkctl.types import Address, BookieId, DigestType, EntryId, LedgerMetadata, MetadataState, Segment
 from tests.support.embedded_bookie import Wire, add, read
 from tests.support.http_client import HTTP, http_request

@@ -29,7 +29,7 @@ from bkctl.formats.result_code import ResultCode
 from bkctl.formats.service_info import ADMIN_GRPC, BOOKIE_RPC, BookieServiceInfo, Endpoint
 from bkctl.metadata.drivers.memory import MemoryStore
 from bkctl.metadata.registration import RegistrationManager
-from bkctl.server.lifecycle import BookieServer
+from bkctl.server.start_stop import BookieServer
 from bkctl.types import Address, BookieId, EntryId, LedgerMetadata, Segment
 from tests.support.embedded_bookie import KEY, Wire, add, fence, metadata_store, read, running_bookie
 from tests.support.ports import free_port

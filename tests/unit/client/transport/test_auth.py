@@ -19,7 +19,7 @@ from bkctl.formats.result_code import ResultCode
 from bkctl.security.digest_md5 import DigestClient, DigestServer
 from bkctl.security.sasl import sasl_client_factory
 from bkctl.security.tls import ReloadingContext
-from bkctl.server.lifecycle import BookieServer
+from bkctl.server.start_stop import BookieServer
 from bkctl.types import Address, BookieId
 from tests.support.certificates import Authority
 from tests.support.embedded_bookie import running_bookie

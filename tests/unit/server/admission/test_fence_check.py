@@ -31,7 +31,7 @@ from bkctl.server.admission.fence_check import (
     decide_verdict,
 )
 from bkctl.server.integrity.preboot_check import LossAction, apply_loss_action
-from bkctl.server.lifecycle import BookieServer
+from bkctl.server.start_stop import BookieServer
 from bkctl.types import BookieId, DigestType, EntryId, LedgerId, LedgerMetadata, MetadataState, Segment
 from tests.support.embedded_bookie import (
     KEY,

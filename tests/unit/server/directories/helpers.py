@@ -15,7 +15,7 @@ from bkctl.formats.directory_record import ServiceState
 from bkctl.formats.result_code import ResultCode
 from bkctl.metadata.drivers.memory import MemoryStore
 from bkctl.server.directories.slot import DirectorySlot
-from bkctl.server.lifecycle import BookieServer
+from bkctl.server.start_stop import BookieServer
 from bkctl.storage.disk_executor import DiskExecutor
 from bkctl.storage.fs import OsFs
 from bkctl.types import BookieId, EntryId, LedgerId, LedgerMetadata, Segment

@@ -13,7 +13,7 @@ from bkctl.formats.directory_record import RECORD_NAME
 from bkctl.formats.journal import GUARD_NAME
 from bkctl.formats.pb import wire_pb2 as pb
 from bkctl.formats.result_code import ResultCode
-from bkctl.server.lifecycle import BookieServer
+from bkctl.server.start_stop import BookieServer
 from bkctl.storage.journal.files import read_last_marks
 from bkctl.types import LedgerId
 from tests.support.embedded_bookie import KEY, Wire, add, entry, fence, metadata_store, read

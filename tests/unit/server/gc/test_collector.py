@@ -22,7 +22,7 @@ from bkctl.metadata.ledgers import LedgerManager
 from bkctl.server.gc.collector import GarbageCollector
 from bkctl.server.gc.ledgers import GarbageLedgerFinder
 from bkctl.server.gc.status import GcPhase
-from bkctl.server.lifecycle import BookieServer
+from bkctl.server.start_stop import BookieServer
 from bkctl.storage.entry_log import log_ids
 from bkctl.storage.fs import OsFs
 from bkctl.types import BookieId, EntryId, LedgerId, LedgerMetadata, MetadataState, Segment

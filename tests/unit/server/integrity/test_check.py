@@ -22,7 +22,7 @@ from bkctl.server.bookie import Bookie
 from bkctl.server.integrity import check as integrity_check
 from bkctl.server.integrity.check import IntegrityCheck
 from bkctl.server.integrity.preboot_check import LossAction, apply_loss_action
-from bkctl.server.lifecycle import BookieServer
+from bkctl.server.start_stop import BookieServer
 from bkctl.types import (
     BookieId,
     DigestType,

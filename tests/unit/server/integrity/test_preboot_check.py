@@ -24,7 +24,7 @@ from bkctl.server import identity
 from bkctl.server.integrity import preboot_check as data_integrity
 from bkctl.server.integrity import unclean_shutdown
 from bkctl.server.integrity.preboot_check import LossAction, LostDirectories, loss_action_for
-from bkctl.server.lifecycle import BookieServer
+from bkctl.server.start_stop import BookieServer
 from bkctl.storage import unchecked
 from bkctl.storage.fs import OsFs
 from bkctl.storage.index import open_ledgers_offline

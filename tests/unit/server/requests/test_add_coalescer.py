@@ -18,8 +18,8 @@ from bkctl.formats import request_v3 as v3
 from bkctl.formats import start_tls
 from bkctl.formats.pb import wire_pb2 as pb
 from bkctl.formats.result_code import ResultCode
-from bkctl.server.lifecycle import BookieServer
 from bkctl.server.requests.add_coalescer import AddCoalescer, coalescing_interval_s
+from bkctl.server.start_stop import BookieServer
 from bkctl.storage.fs import NativeFs, OsFs
 from bkctl.types import BookieId
 from tests.support.certificates import authority

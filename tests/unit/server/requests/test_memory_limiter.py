@@ -19,12 +19,12 @@ from bkctl.formats.frame import pack_frame
 from bkctl.formats.pb import wire_pb2 as pb
 from bkctl.formats.result_code import ResultCode
 from bkctl.server.admission import unknown_ledgers
-from bkctl.server.lifecycle import BookieServer
 from bkctl.server.requests.connection_memory import ConnectionLimits, ConnectionMemory
 from bkctl.server.requests.memory_limiter import REQUEST_HEADROOM_BYTES, MemoryLimiter
 from bkctl.server.requests.read_throttle import ThrottleState
 from bkctl.server.requests.reads import ReadProcessor
 from bkctl.server.requests.rejection_log import RejectionLog
+from bkctl.server.start_stop import BookieServer
 from bkctl.server.statistics import BookieStatistics
 from bkctl.storage.device.directory_io import DirectoryIo
 from bkctl.storage.device.scheduler import Scheduler

@@ -13,8 +13,8 @@ from bkctl.formats.index import entry_key
 from bkctl.formats.scrub import ScrubStatus
 from bkctl.metadata.drivers.memory import MemoryStore
 from bkctl.metadata.store import MetadataStore
-from bkctl.server.lifecycle import BookieServer
 from bkctl.server.scrub.service import Scrubber
+from bkctl.server.start_stop import BookieServer
 from bkctl.storage.fs import OsFs
 from bkctl.types import BookieId, DigestType, EntryId, LedgerId, LedgerMetadata, Segment
 from tests.support.embedded_bookie import OWN_DISK, Wire, metadata_store, peers_of, read, running_bookie

@@ -83,7 +83,7 @@ from bkctl.storage.journal.settings import JournalSettings
 from bkctl.storage.journal.writer import Journal
 from bkctl.types import Address, BookieId
 
-log = logging.getLogger(__name__)
+log = logging.getLogger("bkctl.server.lifecycle")  # the released name, on which operators may filter logs
 
 _STOP_MARGIN_S = 15  # for the steps before and after the last flush
 
