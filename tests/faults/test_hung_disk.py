@@ -14,7 +14,6 @@ from pathlib import Path
 
 import pytest
 
-from bkctl.client import BookKeeper
 from bkctl.errors import BkctlError, ReadError, RequestTimeoutError, TooManyRequestsError
 from bkctl.formats.entry_batch import CONSECUTIVE, IdPattern
 from bkctl.operations import BookKeeperAdmin
@@ -26,6 +25,7 @@ from tests.support.disks import Disks
 from tests.support.http_client import HTTP, http_request
 from tests.support.polling import TIMEOUT_S, eventually_async
 from tests.support.ports import free_port
+from tests.support.timeouts import connect_client
 
 pytestmark = [
     pytest.mark.long,
@@ -76,7 +76,7 @@ class Workload:
         self.writers, self.acknowledged = {}, {}
 
     async def connect(self) -> None:
-        self.client = await BookKeeper.connect(self.uri, read_timeout_ms=120_000, add_timeout_ms=120_000)
+        self.client = await connect_client(self.uri)
         self.admin, self.channel = BookKeeperAdmin.from_client(self.client), self.client.pool.channel(NAME)
 
     async def reconnect(self) -> None:

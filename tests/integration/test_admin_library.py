@@ -2,9 +2,9 @@
 
 from pathlib import Path
 
-from bkctl.client import BlockingBookKeeper
 from bkctl.operations import BlockingBookKeeperAdmin
 from tests.support.cluster import Cluster
+from tests.support.timeouts import blocking_client
 
 
 def test_a_running_bookie_is_controlled(tmp_path: Path) -> None:
@@ -21,7 +21,7 @@ def test_a_renamed_bookie_serves_its_ledgers(tmp_path: Path) -> None:
     with Cluster(tmp_path, 1, uri=uri) as cluster:
         (bookie,) = cluster
         with (
-            BlockingBookKeeper(uri) as client,
+            blocking_client(uri) as client,
             client.create_ledger(ensemble_size=1, write_quorum_size=1, ack_quorum_size=1) as writer,
         ):
             writer.append(b"kept")
@@ -35,6 +35,6 @@ def test_a_renamed_bookie_serves_its_ledgers(tmp_path: Path) -> None:
             assert (plan.ledgers, admin.rename_bookie(plan).ledgers) == ([writer.ledger_id], 1)
         renamed = cluster.add("new", directory=home)
         renamed.start()
-        with BlockingBookKeeper(uri) as client:
+        with blocking_client(uri) as client:
             reader = client.open_ledger(writer.ledger_id)
             assert [entry.payload for entry in reader.entries()] == [b"kept"]

@@ -10,13 +10,13 @@ from pathlib import Path
 import psutil
 import pytest
 
-from bkctl.client.bookkeeper import BookKeeper
 from bkctl.types import LedgerId
 from tests.integration.replication import ENTRIES, write_ledgers
 from tests.support.bookie_process import BookieProcess, bkctl
 from tests.support.certificates import authority
 from tests.support.cluster import Cluster
 from tests.support.polling import eventually
+from tests.support.timeouts import connect_client
 from tests.support.writers import kill_writer
 
 pytestmark = pytest.mark.long
@@ -56,7 +56,7 @@ def test_a_bookie_dies_under_load_and_a_worker_in_the_middle_of_its_work(tmp_pat
 
     async def load(lost: BookieProcess) -> None:
         """Kill the bookie while there are closed ledgers, an active writer and an idle one."""
-        async with await BookKeeper.connect(uri) as client:
+        async with await connect_client(uri) as client:
             await write_ledgers(client, 6)
             busy, idle = await client.create_ledger(), await client.create_ledger()
             await idle.append(b"the last one")
@@ -115,7 +115,7 @@ def test_bookies_restore_the_replicas_of_the_one_that_was_the_auditor(
     with Cluster(tmp_path, 4, [*SOON, *texts, "autoRecoveryDaemonEnabled=true"], uri=uri) as started:
 
         async def load() -> None:
-            async with await BookKeeper.connect(
+            async with await connect_client(
                 uri,
                 tls="tlsTrustStore" in shown,
                 tls_trust_store=shown.get("tlsTrustStore", ""),
@@ -166,7 +166,7 @@ def test_an_operator_verifies_markers_and_replicates_single_ledgers(tmp_path: Pa
     uri = f"sqlite://{tmp_path}/metadata.db"
 
     async def load() -> list[LedgerId]:
-        async with await BookKeeper.connect(uri) as client:
+        async with await connect_client(uri) as client:
             return await write_ledgers(client, 2)
 
     with Cluster(tmp_path, 3, uri=uri) as started:
@@ -199,7 +199,7 @@ def test_missed_entries_are_restored_although_no_auditor_saw_the_absence(tmp_pat
 
     async def write(absent):
         """Close one ledger, leave one open, and recover one, while the bookie is down."""
-        async with await BookKeeper.connect(uri) as client:
+        async with await connect_client(uri) as client:
             ledgers = closed, unclosed, recovered = [await client.create_ledger() for _ in range(3)]
             absent.kill()
             for ledger in ledgers:

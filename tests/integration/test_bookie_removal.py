@@ -16,13 +16,14 @@ from tests.integration.every_command import run
 from tests.integration.replication import assert_fully_replicated, count_ledgers_on, items, write_ledgers
 from tests.support.cluster import Cluster
 from tests.support.polling import eventually
+from tests.support.timeouts import connect_client
 
 pytestmark = pytest.mark.long
 
 
 def written(uri: str, count: int) -> None:
     async def work() -> None:
-        async with await BookKeeper.connect(uri) as client:
+        async with await connect_client(uri) as client:
             await write_ledgers(client, count)
 
     asyncio.run(work())
@@ -60,7 +61,7 @@ def test_a_bookie_that_is_gone_is_replaced_and_only_named_losses_are_given_up(
             await ledger.close()
 
     async def left_behind(leaving: str) -> tuple[LedgerId, LedgerId]:
-        async with await BookKeeper.connect(uri) as client:
+        async with await connect_client(uri) as client:
             await write_ledgers(client, 4)
             for _ in range(4):
                 await client.create_ledger()

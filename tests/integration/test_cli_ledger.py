@@ -11,9 +11,9 @@ from pathlib import Path
 
 import pytest
 
-from bkctl.client.bookkeeper import BookKeeper
 from tests.support.command_line import COMMAND, CommandLine, interrupted, said
 from tests.support.polling import eventually
+from tests.support.timeouts import connect_client
 from tests.support.writers import kill_writer
 
 
@@ -120,7 +120,7 @@ def test_read_shows_what_is_not_confirmed_and_says_so(bkctl: CommandLine) -> Non
     uri = json.loads(shown)["items"][0]["metadata_uri"]
 
     async def left_open() -> str:
-        async with await BookKeeper.connect(uri) as client:
+        async with await connect_client(uri) as client:
             ledger = await client.create_ledger()
             await ledger.append_many([b"0", b"1", b"2"])
             await ledger.append(b"3")  # carries the LAC of the earlier entries

@@ -35,7 +35,10 @@ def uri(request: pytest.FixtureRequest, tmp_path: Path) -> str:
 
 @pytest.fixture
 def running(uri: str, tmp_path: Path) -> Iterator[Cluster]:
-    with Cluster(tmp_path, 3, ["bkctl.scrubEnabled=false"], uri=uri) as running:  # corruption must persist
+    settings = ["bkctl.scrubEnabled=false"]  # corruption must persist
+    if uri.startswith("zk"):
+        settings.append("zkTimeout=10000")  # a killed bookie can restart only after its session has expired
+    with Cluster(tmp_path, 3, settings, uri=uri) as running:
         yield running
 
 

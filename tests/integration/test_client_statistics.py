@@ -11,10 +11,10 @@ import pytest
 from prometheus_client import CollectorRegistry, start_http_server
 from prometheus_client.parser import text_string_to_metric_families
 
-from bkctl.client import BookKeeper
 from bkctl.client.prometheus import StatisticsCollector
 from bkctl.errors import LedgerFencedError
 from bkctl.streams import BlockingLogNamespace, LedgerShape
+from tests.support.timeouts import connect_client
 
 
 def scrape_port(port):
@@ -38,7 +38,7 @@ def exporter():
 
 
 async def write_with_faults(cluster, collector, scrape):
-    async with await BookKeeper.connect(cluster.uri, slow_bookie_ms=0) as client:
+    async with await connect_client(cluster.uri, slow_bookie_ms=0) as client:
         collector.add("wal", client)
         writer = await client.create_ledger(ensemble_size=2, write_quorum_size=2)
         await writer.add(b"entry")

@@ -13,7 +13,6 @@ from dataclasses import replace
 import psutil
 import pytest
 
-from bkctl.client import BlockingBookKeeper
 from bkctl.formats.service_info import ADMIN_GRPC, BOOKIE_RPC, decode
 from bkctl.metadata.store import MetadataStore
 from tests.support.bookie_process import index_processes
@@ -23,6 +22,7 @@ from tests.support.link import ZOOKEEPER, Link
 from tests.support.memory_limit import NoCgroupError
 from tests.support.polling import eventually
 from tests.support.throttled_disks import ThrottledDisks
+from tests.support.timeouts import blocking_client
 from tests.support.zookeeper_frames import Request
 
 ONE_REPLICA = {"ensemble_size": 1, "write_quorum_size": 1, "ack_quorum_size": 1}
@@ -35,10 +35,6 @@ def at_least(seconds):
     began_s = time.monotonic()
     yield
     assert time.monotonic() - began_s >= seconds
-
-
-def connect(uri):
-    return BlockingBookKeeper(uri, add_timeout_ms=120_000, read_timeout_ms=120_000, session_timeout_ms=60_000)
 
 
 def write(client):
@@ -67,7 +63,7 @@ def test_a_failed_start_leaves_no_bookie_running(tmp_path):
 def test_adds_wait_for_each_limit_of_the_journal_volume(empty_cluster, uri):
     journal = empty_cluster.volume(empty_cluster.add(), UNLIMITED, "journal")
     empty_cluster.start()
-    with connect(uri) as client, client.create_ledger(**ONE_REPLICA) as writer:
+    with blocking_client(uri) as client, client.create_ledger(**ONE_REPLICA) as writer:
         for speed in Speed(iops=20), Speed(iops=20, rotates=True), Speed(latency_ms=50), Speed(mb_per_s=2):
             journal.set_speed(speed)
             journal.reset_counts()
@@ -86,7 +82,11 @@ def test_a_paused_ledger_volume_stalls_adds_only_if_it_has_the_journal(empty_clu
     if not is_shared:
         empty_cluster.volume(bookie, UNLIMITED, "journal")
     bookie.start()
-    with connect(uri) as client, client.create_ledger(**ONE_REPLICA) as writer, ThreadPoolExecutor() as pool:
+    with (
+        blocking_client(uri) as client,
+        client.create_ledger(**ONE_REPLICA) as writer,
+        ThreadPoolExecutor() as pool,
+    ):
         writer.append(b"before")
         with volume.paused():
             added = pool.submit(writer.append, b"during")
@@ -104,7 +104,7 @@ def test_the_index_processes_use_the_volumes_of_their_bookie(empty_cluster, uri)
     locations = empty_cluster.volume(bookie, UNLIMITED, "ledgers/current/locations")
     bookie.start()
     locations.reset_counts()
-    with connect(uri) as client:
+    with blocking_client(uri) as client:
         write(client)
     empty_cluster.run("bookie", "flush", "b1")
     assert locations.counts.written_bytes > 0
@@ -115,13 +115,13 @@ def test_a_bookie_reads_evicted_entries_at_the_speed_of_its_volume(on_disk):
     with Cluster(on_disk, settings=["bkctl.scrubEnabled=false"]) as cluster:
         ledgers = cluster.volume(cluster.add(), UNLIMITED, "ledgers")
         cluster.start()
-        with connect(cluster.uri) as client:
+        with blocking_client(cluster.uri) as client:
             ledger_id = write(client)
         cluster.stop()  # this empties its own caches
         cluster.start()
         ledgers.reset_counts()
         ledgers.set_speed(Speed(mb_per_s=2))
-        with connect(cluster.uri) as client, at_least(0.5):
+        with blocking_client(cluster.uri) as client, at_least(0.5):
             ledgers.evict()
             read(client, ledger_id)
         assert ledgers.counts.read_bytes >= MB
@@ -182,14 +182,14 @@ def test_each_volume_is_a_separate_device(tmp_path):
 @pytest.fixture(scope="module")
 def remote(zookeeper_server, tmp_path_factory):
     uri = f"zk://{zookeeper_server.hosts}/conditions"
-    with Cluster(tmp_path_factory.mktemp("remote"), 1, ["zkTimeout=60000"], uri=uri) as cluster:
+    with Cluster(tmp_path_factory.mktemp("remote"), 1, uri=uri) as cluster:
         yield cluster
 
 
 @pytest.mark.zookeeper
 def test_each_sequential_add_takes_a_round_trip_of_the_link(remote):
     link, uri = remote.link()
-    with connect(uri) as client, client.create_ledger(**ONE_REPLICA) as writer:
+    with blocking_client(uri) as client, client.create_ledger(**ONE_REPLICA) as writer:
         link.reset_counts()
         link.rtt_ms = 50
         with at_least(0.5):
@@ -201,7 +201,7 @@ def test_each_sequential_add_takes_a_round_trip_of_the_link(remote):
 @pytest.mark.zookeeper
 def test_connections_share_the_bandwidth_of_each_direction(remote):
     link, uri = remote.link(mbit_per_s=16)
-    with connect(uri) as one, connect(uri) as two, ThreadPoolExecutor() as pool:
+    with blocking_client(uri) as one, blocking_client(uri) as two, ThreadPoolExecutor() as pool:
         with at_least(1):
             ledger_ids = list(pool.map(write, (one, two)))
         assert link.counts.sent_bytes[BOOKIE_RPC] >= 2 * MB > link.counts.received_bytes[BOOKIE_RPC]
@@ -248,7 +248,7 @@ def test_a_memory_limit_covers_the_processes_of_a_bookie_and_counts_kills(tmp_pa
         except NoCgroupError as error:
             pytest.skip(str(error))
         bookie.start()
-        with connect(cluster.uri) as client:
+        with blocking_client(cluster.uri) as client:
             read(client, write(client))
         members = {psutil.Process(int(pid)) for pid in (limit.directory / "cgroup.procs").read_text().split()}
         assert members >= {psutil.Process(bookie.process.pid), *index_processes(bookie.process.pid)}

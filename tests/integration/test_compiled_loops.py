@@ -5,9 +5,9 @@ import json
 
 import pytest
 
-from bkctl.client.bookkeeper import BookKeeper
 from tests.support.bookie_process import bkctl
 from tests.support.cluster import Cluster
+from tests.support.timeouts import connect_client
 
 pytestmark = pytest.mark.long
 
@@ -17,7 +17,7 @@ IN_PYTHON = ("env", "BKCTL_NATIVE=0")
 
 async def write(uri: str) -> list[str]:
     """Write entries of equal and of varying sizes round-robin, and return the ledger ids."""
-    async with await BookKeeper.connect(uri) as client:
+    async with await connect_client(uri) as client:
         ledgers = [
             await client.create_ledger(ensemble_size=2, write_quorum_size=2, ack_quorum_size=2)
             for _ in range(LEDGERS)

@@ -16,6 +16,7 @@ from bkctl.client.bookkeeper import BookKeeper
 from bkctl.errors import BkctlError
 from tests.support.bookie_process import BookieProcess
 from tests.support.cluster import Cluster
+from tests.support.timeouts import connect_client
 from tests.support.zookeeper_server import ZooKeeperServer
 
 ROUNDS = int(os.environ.get("BKCTL_CRASH_ROUNDS", "3"))
@@ -66,15 +67,14 @@ async def one_round(
         for bookie in running:
             bookie.kill()
 
-    # A kill closes the connections, so the long timeout only keeps slow bookies from being replaced.
-    async with await BookKeeper.connect(uri, add_timeout_ms=30_000) as client:
+    async with await connect_client(uri) as client:
         ledger_id, acked = await write_until_killed(client, seed, kill)
     between()
     for bookie in running:
         bookie.start(wait=False)
     for bookie in running:
         bookie.wait_ready()
-    async with await BookKeeper.connect(uri) as client:
+    async with await connect_client(uri) as client:
         reader = await client.open_ledger(ledger_id)
         assert reader.last_add_confirmed >= acked - 1, f"seed {seed}: acknowledged entries are lost"
         count = 0

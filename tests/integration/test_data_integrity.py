@@ -19,6 +19,7 @@ from bkctl.types import BookieId, DigestType, EntryId, LedgerId
 from tests.support.bookie_process import BookieProcess, numbered
 from tests.support.cluster import Cluster
 from tests.support.polling import eventually
+from tests.support.timeouts import connect_client
 from tests.support.writers import kill_writer
 
 pytestmark = pytest.mark.long
@@ -45,7 +46,7 @@ async def copied(client: BookKeeper, ledger: LedgerWriter) -> None:
 async def write(uri: str) -> tuple[list[LedgerId], LedgerId]:
     """Return the ids of closed ledgers, both even and odd, and of an open one without a writer."""
     closed: list[LedgerId] = []
-    async with await BookKeeper.connect(uri, add_timeout_ms=60_000) as client:
+    async with await connect_client(uri) as client:
         while True:
             ledger = await client.create_ledger()
             adds = [ledger.append(payload(ledger.ledger_id, n)) for n in range(COUNT)]
@@ -61,7 +62,7 @@ async def write(uri: str) -> tuple[list[LedgerId], LedgerId]:
 async def copies(uri: str, ledgers: list[LedgerId]) -> Copies:
     """Return the raw entries of these ledgers on the victim."""
     found: Copies = {}
-    async with await BookKeeper.connect(uri) as client:
+    async with await connect_client(uri) as client:
         channel = client.pool.channel(VICTIM)
         for ledger_id in ledgers:
             entry_ids = list(await channel.list_entries(ledger_id))
@@ -76,7 +77,7 @@ async def copies(uri: str, ledgers: list[LedgerId]) -> Copies:
 async def known(uri: str, ledgers: list[LedgerId]) -> list[LedgerId]:
     """Return the ledgers whose entries the victim can list, because they are not in limbo."""
     found: list[LedgerId] = []
-    async with await BookKeeper.connect(uri) as client:
+    async with await connect_client(uri) as client:
         channel = client.pool.channel(VICTIM)
         for ledger_id in ledgers:
             try:
@@ -88,7 +89,7 @@ async def known(uri: str, ledgers: list[LedgerId]) -> list[LedgerId]:
 
 
 async def recover(uri: str, ledger_id: LedgerId) -> EntryId:
-    async with await BookKeeper.connect(uri) as client:
+    async with await connect_client(uri) as client:
         return (await client.recover_ledger(ledger_id)).last_entry_id
 
 
@@ -186,7 +187,7 @@ def test_bookies_formatted_at_their_address_stop_a_writer_of_the_past(
     uri = f"sqlite://{tmp_path}/metadata.db"
 
     async def scenario(running: Cluster) -> None:
-        async with await BookKeeper.connect(uri) as past, await BookKeeper.connect(uri) as present:
+        async with await connect_client(uri) as past, await connect_client(uri) as present:
             # All three acknowledge each add, so the writer has nothing in flight when they are formatted.
             writer: LedgerWriter = await past.create_ledger(ack_quorum_size=3)
             for n in range(10):

@@ -7,20 +7,20 @@ import pytest
 
 from bkctl.client.bookkeeper import BookKeeper
 from tests.support.cluster import Cluster
+from tests.support.timeouts import LONG_MS
 from tests.support.zookeeper_server import ZooKeeperServer
 
 pytestmark = pytest.mark.zookeeper
 
 COUNT = 200
-SESSION_MS = 60_000  # no session expires while the store stalls
 
 
 async def test_a_burst_of_new_ledgers_costs_no_bookie_while_the_store_stalls(
     tmp_path: Path, zookeeper_server: ZooKeeperServer
 ) -> None:
     uri = f"zk+hierarchical://{zookeeper_server.hosts}/{tmp_path.name}"
-    with Cluster(tmp_path, 3, [f"zkTimeout={SESSION_MS}"], uri=uri):
-        async with await BookKeeper.connect(uri, session_timeout_ms=SESSION_MS) as client:
+    with Cluster(tmp_path, 3, uri=uri):
+        async with await BookKeeper.connect(uri, session_timeout_ms=LONG_MS) as client:  # outlasts the stall
             ledgers = [await client.create_ledger() for _ in range(COUNT)]
             async with await client.create_ledger(ack_quorum_size=3) as connected:
                 await connected.add(b"to all three")

@@ -5,17 +5,17 @@ from pathlib import Path
 
 import pytest
 
-from bkctl.client.bookkeeper import BookKeeper
 from bkctl.errors import LedgerFencedError
 from tests.support.cluster import Cluster
+from tests.support.timeouts import connect_client
 
 
 async def fence_a_busy_writer(uri: str) -> None:
     """B recovers while A writes. All later adds of A fail, and a third client agrees on the end."""
     async with (
-        await BookKeeper.connect(uri) as writer_client,
-        await BookKeeper.connect(uri) as recoverer,
-        await BookKeeper.connect(uri) as third,
+        await connect_client(uri) as writer_client,
+        await connect_client(uri) as recoverer,
+        await connect_client(uri) as third,
     ):
         ledger = await writer_client.create_ledger()
         outcomes: list[asyncio.Future[int]] = []

@@ -6,11 +6,11 @@ from pathlib import Path
 
 import pytest
 
-from bkctl.client import BookKeeper
 from bkctl.streams import Last, LedgerShape, LogNamespace
 from tests.support.cluster import Cluster
 from tests.support.command_line import CommandLine
 from tests.support.polling import eventually_async
+from tests.support.timeouts import connect_client
 
 pytestmark = pytest.mark.fault("F76")
 
@@ -20,7 +20,7 @@ async def test_followers_open_while_all_bookies_are_down_and_need_only_one(
 ) -> None:
     with Cluster(tmp_path, 2, uri=uri) as cluster:
         async with (
-            await BookKeeper.connect(uri) as client,
+            await connect_client(uri) as client,
             await LogNamespace.open(uri, bind=True, shape=LedgerShape(2, 2, 2)) as logs,
             asyncio.timeout(120),
         ):

@@ -10,7 +10,6 @@ from typing import Any
 import pytest
 
 from bkctl.admin.rpc.client import connect
-from bkctl.client import BookKeeper
 from bkctl.errors import BookieExitCode, MetadataStoreError
 from bkctl.formats.ledger_path import ManagerType, ledger_path
 from bkctl.formats.maintenance import Reservation
@@ -24,6 +23,7 @@ from tests.support.oxia_server import OxiaServer
 from tests.support.polling import eventually_async
 from tests.support.ports import free_port
 from tests.support.pulsar_migration import Coordinator, coordinator_of, oxia
+from tests.support.timeouts import connect_client
 
 __all__ = ["oxia"]
 
@@ -31,7 +31,7 @@ pytestmark = pytest.mark.zookeeper
 
 NAME = BookieId("bookie-1")
 ONE_REPLICA = {"ensemble_size": 1, "write_quorum_size": 1, "ack_quorum_size": 1}
-SETTINGS = ["gcWaitTime=200", "zkTimeout=40000"]
+SETTINGS = ["gcWaitTime=200"]
 
 
 @pytest.fixture
@@ -77,7 +77,7 @@ async def test_a_bookie_autorecovery_a_client_and_commands_follow(
         assert result.returncode == code, result.stderr
         return list(json.loads(result.stdout)["items"])
 
-    async with coordinator_of(uri, oxia) as failing, await BookKeeper.connect(uri) as client:
+    async with coordinator_of(uri, oxia) as failing, await connect_client(uri) as client:
         await asyncio.to_thread(bookie.start)
         autorecovery = bkctl.start("autorecovery", "start", "-u", uri, "--bookie-id", "worker-1")
         kept, doomed, still_open = [await client.create_ledger(**ONE_REPLICA) for _ in range(3)]

@@ -10,7 +10,6 @@ import shlex
 
 import pytest
 
-from bkctl.client.bookkeeper import BookKeeper
 from bkctl.formats import request_v2 as v2
 from bkctl.formats.entry import Digester
 from bkctl.server.own_files import measure_files
@@ -21,6 +20,7 @@ from tests.integration.small_disk import mounted
 from tests.support.cluster import Cluster
 from tests.support.packing import pack_entries
 from tests.support.polling import eventually
+from tests.support.timeouts import connect_client
 from tests.support.writers import kill_writer
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]
@@ -63,7 +63,7 @@ def fill(cluster: Cluster, name: str, free_mib: int) -> None:
 async def write(cluster: Cluster, count: int, replicas: int) -> list[str]:
     """Write closed ledgers of 4 MiB."""
     ledger_ids = []
-    async with await BookKeeper.connect(cluster.uri) as client:
+    async with await connect_client(cluster.uri) as client:
         for _ in range(count):
             async with await client.create_ledger(
                 ensemble_size=replicas, write_quorum_size=replicas, ack_quorum_size=replicas
@@ -79,7 +79,7 @@ async def abandon_ledger(cluster: Cluster, holders: str) -> None:
     Its third bookie is down, so that too few bookies can deny these entries.
     """
     start(cluster, "down")
-    async with await BookKeeper.connect(cluster.uri) as client:
+    async with await connect_client(cluster.uri) as client:
         ledger = await client.create_ledger(
             ensemble_size=3, write_quorum_size=3, ack_quorum_size=2, ledger_id=int(OPEN_LEDGER)
         )

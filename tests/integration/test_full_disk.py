@@ -27,6 +27,7 @@ from tests.integration.small_disk import SETTINGS, mounted, unmount
 from tests.support.bookie_process import BookieProcess, bkctl
 from tests.support.cluster import Cluster
 from tests.support.polling import eventually_async
+from tests.support.timeouts import connect_client
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]
 
@@ -35,8 +36,6 @@ MIB = 1 << 20
 SLOWLY_S = 0.01  # between entries where it is a foreign file that fills the disk
 LEDGER_ENTRIES, ENTRY_BYTES = 16, 65536
 PATIENCE_S = 90.0  # the end of a wait for what will be, also on a machine that is busy
-# Adds and reads end with an answer, not with a client that took a busy bookie for one that hangs.
-PATIENT = {"add_timeout_ms": 60_000, "read_timeout_ms": 60_000}
 
 
 @pytest.fixture
@@ -181,7 +180,7 @@ async def test_a_disk_fills_up_and_is_freed_again_and_again(disk: Path, uri: str
     with bookie_on(disk, uri, tmp_path) as bookie:
         pid = bookie.process.pid if bookie.process else 0
         kept: dict[LedgerId, int] = {}
-        async with await BookKeeper.connect(uri, **PATIENT) as client:
+        async with await connect_client(uri) as client:
             for cycle in range(CYCLES):
                 started = time.monotonic()
                 written: dict[LedgerId, int] = {}
@@ -218,7 +217,7 @@ async def test_a_disk_that_others_fill_to_the_last_byte_refuses_adds_until_there
     disk: Path, uri: str, tmp_path: Path
 ) -> None:
     with bookie_on(disk, uri, tmp_path) as bookie:
-        async with await BookKeeper.connect(uri, **PATIENT) as client:
+        async with await connect_client(uri) as client:
             written: dict[LedgerId, int] = {}
             for _ in range(max(2, CYCLES // 3)):
                 writing = await start_slow_writer(client, written, 2 * LEDGER_ENTRIES)
@@ -235,7 +234,7 @@ async def test_a_disk_that_others_fill_to_the_last_byte_refuses_adds_until_there
                     del written[ledger_id]
         assert bookie.stop() == 0
         bookie.start()
-        async with await BookKeeper.connect(uri, **PATIENT) as client:
+        async with await connect_client(uri) as client:
             await check(client, written)
     assert_no_trouble(tmp_path)
 
@@ -245,7 +244,7 @@ async def test_deleting_ledgers_frees_a_completely_full_disk(
     disk: Path, uri: str, tmp_path: Path, moment: str
 ) -> None:
     with bookie_on(disk, uri, tmp_path) as bookie:
-        async with await BookKeeper.connect(uri, **PATIENT) as client:
+        async with await connect_client(uri) as client:
             written: dict[LedgerId, int] = {}
             writing = asyncio.create_task(write_until_refused(client, written, pause_s=SLOWLY_S / 10))
             async with asyncio.timeout(PATIENCE_S):
@@ -283,7 +282,7 @@ async def test_a_bookie_starts_read_only_on_a_completely_full_disk(
     """What it had acknowledged when the disk was full and it was killed is read, and stays."""
     with bookie_on(disk, uri, tmp_path) as bookie:
         written: dict[LedgerId, int] = {}
-        async with await BookKeeper.connect(uri, **PATIENT) as client:
+        async with await connect_client(uri) as client:
             writing = await start_slow_writer(client, written, 3 * LEDGER_ENTRIES)
             foreign = await asyncio.to_thread(fill, disk)
             await asyncio.wait_for(writing, PATIENCE_S)
@@ -291,19 +290,19 @@ async def test_a_bookie_starts_read_only_on_a_completely_full_disk(
         for _ in range(max(2, CYCLES // 3)):
             fill(disk)
             bookie.start()
-            async with await BookKeeper.connect(uri, **PATIENT) as client:
+            async with await connect_client(uri) as client:
                 assert await client.metadata.registration.readonly() == ["bookie-1"]
                 await until_refused_as_read_only(bookie)
                 await check(client, written)
             bookie.kill() if killed else bookie.stop()
         bookie.start()
-        async with await BookKeeper.connect(uri, **PATIENT) as client:
+        async with await connect_client(uri) as client:
             foreign.unlink()
             await until_writable(client)
             await check(client, written)
         assert bookie.stop() == 0
         bookie.start()
-        async with await BookKeeper.connect(uri, **PATIENT) as client:
+        async with await connect_client(uri) as client:
             await check(client, written)
             more: dict[LedgerId, int] = {}
             await write_until_refused(client, more)
@@ -318,7 +317,7 @@ async def test_a_disk_that_is_unmounted_is_not_written_beneath_and_the_other_is_
     beneath = tmp_path / "second/ledgers/current"  # as the mount point may have it
     beneath.mkdir(parents=True)
     with mounted(tmp_path / "second"), bookie_on(disk, uri, tmp_path, "-l", str(beneath.parent)) as bookie:
-        async with await BookKeeper.connect(uri, **PATIENT) as client:
+        async with await connect_client(uri) as client:
             written: dict[LedgerId, int] = {}
             writing = asyncio.create_task(write_until_refused(client, written))
             async with asyncio.timeout(PATIENCE_S):

@@ -12,6 +12,7 @@ from tests.support.bookie_process import BookieProcess
 from tests.support.cluster import Cluster
 from tests.support.polling import eventually, eventually_async
 from tests.support.replicas import replicas_by_ledger
+from tests.support.timeouts import connect_client
 
 pytestmark = pytest.mark.long
 
@@ -19,7 +20,6 @@ COUNT = 20_000  # of 1 KiB: more than the sockets to one bookie hold
 SHORT_LEDGERS = 10
 
 # Even on a busy machine, the slow bookie is not replaced and has time to receive its backlog.
-PATIENT = {"add_timeout_ms": 60_000, "close_linger_ms": 60_000}
 
 
 async def replicas_of(client: BookKeeper, ledger: LedgerWriter) -> dict[str, int]:
@@ -30,7 +30,7 @@ async def replicas_of(client: BookKeeper, ledger: LedgerWriter) -> dict[str, int
 
 async def replicas_after_close(uri: str, slow: BookieProcess) -> dict[str, int]:
     """Suspend `slow` until the close, and return the entries per bookie after the client exits."""
-    async with await BookKeeper.connect(uri, **PATIENT) as client:
+    async with await connect_client(uri, close_linger_ms=60_000) as client:
         ledger = await client.create_ledger(ensemble_size=3, write_quorum_size=3, ack_quorum_size=2)
         await ledger.add(b"first")
         slow.signal(signal.SIGSTOP)
@@ -41,7 +41,7 @@ async def replicas_after_close(uri: str, slow: BookieProcess) -> dict[str, int]:
         await done
         asyncio.get_running_loop().call_later(0.2, slow.signal, signal.SIGCONT)
         await ledger.close()
-    async with await BookKeeper.connect(uri) as client:
+    async with await connect_client(uri) as client:
         return await replicas_of(client, ledger)
 
 
@@ -55,7 +55,7 @@ def test_a_closed_ledger_has_every_replica_although_a_bookie_was_slow(tmp_path: 
 async def replicas_after_outage(uri: str, away: BookieProcess) -> dict[str, int]:
     """Suspend `away` temporarily, and return the entries per bookie after the client exits."""
     async with (
-        await BookKeeper.connect(uri, add_timeout_ms=3000, copies_linger_ms=60_000) as client,
+        await connect_client(uri, add_timeout_ms=3000, copies_linger_ms=60_000) as client,
         await client.create_ledger(ensemble_size=3, write_quorum_size=3, ack_quorum_size=2) as ledger,
     ):
         await ledger.append_many([b"with all"] * 100)
@@ -65,7 +65,7 @@ async def replicas_after_outage(uri: str, away: BookieProcess) -> dict[str, int]
         await eventually_async(lambda: failures.delayed or failures.absent, "the adds time out")
         await ledger.append_many([b"without one"] * 100)
         away.signal(signal.SIGCONT)
-    async with await BookKeeper.connect(uri) as client:
+    async with await connect_client(uri) as client:
         return await replicas_of(client, ledger)
 
 
@@ -79,7 +79,7 @@ def test_a_bookie_that_stalled_gets_what_it_missed(tmp_path: Path) -> None:
 async def replicas_after_restart(uri: str, killed: BookieProcess) -> dict[str, int]:
     """Kill and restart `killed`, and return the entries per bookie after the client exits."""
     async with (
-        await BookKeeper.connect(uri, copies_linger_ms=60_000) as client,
+        await connect_client(uri, copies_linger_ms=60_000) as client,
         await client.create_ledger(ensemble_size=5, write_quorum_size=5, ack_quorum_size=3) as ledger,
     ):
         await ledger.append_many([b"with all"] * 100)
@@ -87,7 +87,7 @@ async def replicas_after_restart(uri: str, killed: BookieProcess) -> dict[str, i
         await ledger.append_many([b"without one"] * 100)
         await asyncio.to_thread(killed.start)
         await ledger.append_many([b"with all, or without one"] * 100)
-    async with await BookKeeper.connect(uri) as client:
+    async with await connect_client(uri) as client:
         return await replicas_of(client, ledger)
 
 
@@ -100,7 +100,7 @@ def test_a_bookie_that_was_killed_and_restarted_gets_what_it_missed(tmp_path: Pa
 
 async def write_short_ledgers(uri: str, slow: BookieProcess) -> list[int]:
     """Close each ledger after its first entry, before `slow` has processed that entry."""
-    async with await BookKeeper.connect(uri, add_timeout_ms=60_000, close_linger_ms=0) as client:
+    async with await connect_client(uri, close_linger_ms=0) as client:
         ledgers = [await client.create_ledger() for _ in range(SHORT_LEDGERS)]
         async with await client.create_ledger(ack_quorum_size=3) as connected:
             await connected.add(b"to all three")

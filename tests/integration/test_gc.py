@@ -9,13 +9,13 @@ from pathlib import Path
 
 import pytest
 
-from bkctl.client.bookkeeper import BookKeeper
 from bkctl.client.writer import LedgerWriter
 from bkctl.errors import BkctlError, LedgerFencedError, NoSuchLedgerError
 from bkctl.types import LedgerId
 from tests.support.bookie_process import BookieProcess, bkctl
 from tests.support.cluster import Cluster
 from tests.support.polling import eventually
+from tests.support.timeouts import connect_client
 
 pytestmark = pytest.mark.timeout(600)
 
@@ -46,7 +46,7 @@ def stored_bytes(bookie: BookieProcess) -> int:
 
 async def write(uri: str) -> list[LedgerId]:
     """Write ledgers whose entries are interleaved in the entry logs."""
-    async with await BookKeeper.connect(uri) as client:
+    async with await connect_client(uri) as client:
         writers = [await client.create_ledger() for _ in range(LEDGERS)]
         for first in range(0, ENTRIES, 20):
             for number, writer in enumerate(writers):
@@ -58,13 +58,13 @@ async def write(uri: str) -> list[LedgerId]:
 
 
 async def delete(uri: str, ledger_ids: list[LedgerId]) -> None:
-    async with await BookKeeper.connect(uri) as client:
+    async with await connect_client(uri) as client:
         for ledger_id in ledger_ids:
             await client.delete_ledger(ledger_id)
 
 
 async def check(uri: str, ledger_ids: dict[int, LedgerId]) -> None:
-    async with await BookKeeper.connect(uri) as client:
+    async with await connect_client(uri) as client:
         for number, ledger_id in ledger_ids.items():
             reader = await client.open_ledger(ledger_id)
             entries = [entry.payload async for entry in reader.entries()]
@@ -117,7 +117,7 @@ def assert_no_trouble(running: Cluster) -> None:
 
 
 async def fenced_and_deleted(uri: str, running: Cluster) -> None:
-    async with await BookKeeper.connect(uri) as old, await BookKeeper.connect(uri) as new:
+    async with await connect_client(uri) as old, await connect_client(uri) as new:
         ledger: LedgerWriter = await old.create_ledger()
         await ledger.add(b"first")
         await new.recover_ledger(ledger.ledger_id)

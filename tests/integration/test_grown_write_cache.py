@@ -9,17 +9,16 @@ from pathlib import Path
 
 import pytest
 
-from bkctl.client.bookkeeper import BookKeeper
 from bkctl.types import LedgerId
 from tests.integration.small_disk import unmount
 from tests.support.cluster import Cluster
 from tests.support.disks import UNLIMITED
 from tests.support.memory_limit import NoCgroupError
 from tests.support.polling import eventually
+from tests.support.timeouts import connect_client
 
 pytestmark = pytest.mark.long  # because it needs a mount and a writable cgroup
 
-PATIENT = {"add_timeout_ms": 60_000, "read_timeout_ms": 60_000}
 BATCHES = [range(first, first + 1000) for first in range(0, 140_000, 1000)]  # more than 256 MiB
 
 
@@ -50,7 +49,7 @@ def fill(disk: Path) -> Path:
 
 
 async def verify(uri: str, ledger_id: LedgerId) -> None:
-    async with await BookKeeper.connect(uri, **PATIENT) as client:
+    async with await connect_client(uri) as client:
         reader = await client.open_ledger(ledger_id)
         for batch in BATCHES:
             entries = await reader.read(batch[0], batch[-1])
@@ -60,7 +59,7 @@ async def verify(uri: str, ledger_id: LedgerId) -> None:
 @pytest.mark.parametrize("is_full", [False, True], ids=["with space", "full"])
 def test_the_entries_of_a_stall_survive_a_kill_and_a_lower_limit(tmp_path: Path, is_full: bool) -> None:
     async def write_during_stall() -> LedgerId:
-        async with await BookKeeper.connect(cluster.uri, **PATIENT) as client:
+        async with await connect_client(cluster.uri) as client:
             writer = await client.create_ledger(ensemble_size=1, write_quorum_size=1, ack_quorum_size=1)
             with volume.paused():
                 for batch in BATCHES:

@@ -18,6 +18,7 @@ from tests.support.bookie_process import bkctl
 from tests.support.cluster import Cluster
 from tests.support.polling import eventually
 from tests.support.replicas import corrupt
+from tests.support.timeouts import connect_client
 from tests.support.writers import kill_writer
 
 pytestmark = pytest.mark.long
@@ -27,7 +28,7 @@ LINES = [f"entry-{n}-".ljust(10_000, "x") for n in range(300)]
 
 def write(uri: str, ensemble: int, ack: int, *, close: bool = True) -> tuple[LedgerId, tuple[BookieId, ...]]:
     async def work() -> tuple[LedgerId, tuple[BookieId, ...]]:
-        async with await BookKeeper.connect(uri) as client:
+        async with await connect_client(uri) as client:
             ledger = await client.create_ledger(
                 ensemble_size=ensemble, write_quorum_size=ensemble, ack_quorum_size=ack
             )
@@ -74,7 +75,7 @@ def test_a_move_survives_a_deletion_a_garbage_collection_and_an_undo(uri: str, t
 
         leaving = frozenset([source])
         async with (
-            await BookKeeper.connect(uri) as client,
+            await connect_client(uri) as client,
             replication_components(client, Interrupted(0), leaving) as parts,
         ):
             work = Evacuation(parts, leaving, holder="test", grace_s=0)

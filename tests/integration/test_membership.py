@@ -9,6 +9,7 @@ from bkctl.client import BookKeeper
 from bkctl.errors import BkctlError
 from tests.support.bookie_process import bkctl
 from tests.support.cluster import Cluster
+from tests.support.timeouts import connect_client
 
 LEDGER, COUNT = 7, 10
 ACCEPT_LOSS = ("ledger", "accept-loss", "7", "--lost-bookie", "b", "--confirm", "7")
@@ -25,7 +26,7 @@ async def leave_deleted_ledger(cluster: Cluster) -> None:
     for name in ("spare", "a", "b"):
         cluster.add(name)
     cluster.start("spare")
-    async with await BookKeeper.connect(cluster.uri) as client:
+    async with await connect_client(cluster.uri) as client:
         async with await create(client, 1, 1) as ledger:
             await ledger.append_many([b"deleted"] * 2 * COUNT)
         await client.delete_ledger(LEDGER)
@@ -36,7 +37,7 @@ async def leave_deleted_ledger(cluster: Cluster) -> None:
 async def reuse_and_lose(cluster: Cluster, replicas: int, count: int = COUNT) -> None:
     """Write the new ledger to `a` and `b`. Then `spare` returns, and `b` stops."""
     await leave_deleted_ledger(cluster)
-    async with await BookKeeper.connect(cluster.uri) as client, await create(client, 2, replicas) as ledger:
+    async with await connect_client(cluster.uri) as client, await create(client, 2, replicas) as ledger:
         for _ in range(count):
             await ledger.add(b"current")
     cluster.start("spare")
@@ -45,7 +46,7 @@ async def reuse_and_lose(cluster: Cluster, replicas: int, count: int = COUNT) ->
 
 async def state(cluster: Cluster) -> tuple[set[str], list[bytes]]:
     """Return the ledger's last ensemble, and all entries that the spare serves under its id."""
-    async with await BookKeeper.connect(cluster.uri) as client:
+    async with await connect_client(cluster.uri) as client:
         metadata = (await client.metadata.ledgers.read(LEDGER)).value
         channel, found = client.pool.channel("spare"), []
         for entry_id in range(2 * COUNT):
@@ -100,7 +101,7 @@ async def test_a_spare_that_must_keep_the_earlier_ledger_does_not_join(empty_clu
 
 async def test_a_writers_replacement_deletes_the_earlier_ledger(empty_cluster: Cluster) -> None:
     await leave_deleted_ledger(empty_cluster)
-    async with await BookKeeper.connect(empty_cluster.uri) as client, await create(client, 2, 2) as ledger:
+    async with await connect_client(empty_cluster.uri) as client, await create(client, 2, 2) as ledger:
         await ledger.add(b"current")
         await asyncio.to_thread(empty_cluster.start, "spare")
         await asyncio.to_thread(empty_cluster.stop, "b")
@@ -114,7 +115,7 @@ async def test_a_writer_continues_without_a_spare_that_may_keep_the_earlier_ledg
 ) -> None:
     await leave_deleted_ledger(empty_cluster)
     sizes = {"ensemble_size": 2, "write_quorum_size": 2, "ack_quorum_size": 1}
-    async with await BookKeeper.connect(empty_cluster.uri) as client:
+    async with await BookKeeper.connect(empty_cluster.uri) as client:  # a suspended spare must time out
         ledger = await client.create_ledger(ledger_id=LEDGER, **sizes)
         await ledger.add(b"current")
         await asyncio.to_thread(empty_cluster.start, "spare")

@@ -11,12 +11,12 @@ from typing import Any
 
 import pytest
 
-from bkctl.client.bookkeeper import BookKeeper
 from bkctl.errors import BookieExitCode
 from bkctl.types import DigestType, LedgerId, LedgerMetadata, Segment
 from tests.support.bookie_process import bkctl
 from tests.support.cluster import Cluster
 from tests.support.polling import eventually
+from tests.support.timeouts import connect_client
 from tests.support.writers import kill_writer
 from tests.support.zookeeper_server import ZooKeeperServer
 
@@ -38,7 +38,7 @@ def copy_store(source: Path, target: Path) -> None:
 
 async def write(uri: str, payloads: list[bytes], size: int) -> LedgerId:
     """Write a ledger, and leave it open."""
-    async with await BookKeeper.connect(uri) as client:
+    async with await connect_client(uri) as client:
         writer = await client.create_ledger(ensemble_size=size, write_quorum_size=size, ack_quorum_size=size)
         for payload in payloads:
             await writer.add(payload)
@@ -47,7 +47,7 @@ async def write(uri: str, payloads: list[bytes], size: int) -> LedgerId:
 
 
 async def recovered(uri: str, ledger_id: LedgerId) -> list[bytes]:
-    async with await BookKeeper.connect(uri) as client:
+    async with await connect_client(uri) as client:
         return [entry.payload async for entry in (await client.open_ledger(ledger_id)).entries()]
 
 
@@ -56,7 +56,7 @@ async def create_unchecked(uri: str, ledger_id: int) -> None:
     metadata = LedgerMetadata(
         1, 1, 1, (Segment(0, ("bookie-1",)),), digest_type=DigestType.CRC32C, password=b""
     )
-    async with await BookKeeper.connect(uri) as client:
+    async with await connect_client(uri) as client:
         await client.metadata.ledgers.create(metadata, ledger_id, creator_token=1)
 
 
@@ -109,7 +109,8 @@ def test_a_running_bookie_stops_when_zookeeper_comes_back_older(tmp_path: Path) 
     with closing(ZooKeeperServer(directory=tmp_path / "zookeeper")) as zookeeper:
         zookeeper.start()
         uri = f"zk://{zookeeper.hosts}/ledgers"
-        with Cluster(tmp_path, 1, uri=uri) as (bookie,):
+        # The restart waits until the session in the snapshot has expired.
+        with Cluster(tmp_path, 1, ["zkTimeout=10000"], uri=uri) as (bookie,):
             shutil.copytree(data, snapshot)
             lost = asyncio.run(write(uri, [b"first owner"], 1))
             done(uri, "ledger", "delete", str(asyncio.run(write(uri, [b"garbage"], 1))), "--confirm", "1")
@@ -129,7 +130,7 @@ def test_a_running_bookie_stops_when_zookeeper_comes_back_older(tmp_path: Path) 
 
 async def catch_up(uri: str) -> None:
     """Make up for the lost transactions, which ZooKeeper's clients would notice, and for the lost ids."""
-    async with await BookKeeper.connect(uri) as client:
+    async with await connect_client(uri) as client:
         for _ in range(100):
             await client.metadata.tree.create(
                 "/ledgers/idgen/ID-", ephemeral=True, sequential=True, parents=True

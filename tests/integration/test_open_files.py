@@ -7,10 +7,10 @@ from contextlib import ExitStack
 
 import pytest
 
-from bkctl.client.blocking import BlockingBookKeeper
 from tests.support.bookie_process import bkctl
 from tests.support.cluster import Cluster
 from tests.support.polling import eventually
+from tests.support.timeouts import blocking_client
 
 pytestmark = pytest.mark.long
 
@@ -40,7 +40,7 @@ def test_idle_clients_leave_a_bookie_its_files(
     with ExitStack() as clients:
         shown = json.loads(bkctl("bookie", "show", "bookie-1", "-u", uri, "-o", "json").stdout)
         ports = {each["id"]: each["port"] for each in shown["items"][0]["endpoints"]}
-        writer = clients.enter_context(BlockingBookKeeper(uri)).create_ledger(
+        writer = clients.enter_context(blocking_client(uri)).create_ledger(
             ensemble_size=1, write_quorum_size=1, ack_quorum_size=1
         )
         writer.append(b"before")

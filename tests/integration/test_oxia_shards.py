@@ -2,12 +2,12 @@
 
 import pytest
 
-from bkctl.client import BlockingBookKeeper
 from bkctl.errors import BookieExitCode
 from tests.support.bookie_process import bkctl
 from tests.support.cluster import Cluster
 from tests.support.oxia_server import OxiaServer
 from tests.support.polling import eventually
+from tests.support.timeouts import blocking_client
 
 pytestmark = pytest.mark.fault("F80")
 
@@ -16,7 +16,7 @@ LEDGERS = 12
 
 def write_ledgers(server, count=LEDGERS):
     ledger_ids = []
-    with BlockingBookKeeper(server.uri()) as client:
+    with blocking_client(server.uri()) as client:
         for _ in range(count):
             with client.create_ledger(ensemble_size=1, write_quorum_size=1, ack_quorum_size=1) as writer:
                 writer.append(b"entry")
@@ -25,7 +25,7 @@ def write_ledgers(server, count=LEDGERS):
 
 
 def payloads(server, ledger_ids):
-    with BlockingBookKeeper(server.uri()) as client:
+    with blocking_client(server.uri()) as client:
         return [bytes(client.open_ledger(each).read(0, 0)[0].payload) for each in ledger_ids]
 
 
@@ -54,7 +54,7 @@ def server():
 
 @pytest.fixture
 def bookie(server, tmp_path):
-    with Cluster(tmp_path, 1, ["gcWaitTime=200", "zkTimeout=30000"], uri=server.uri()) as (started,):
+    with Cluster(tmp_path, 1, ["gcWaitTime=200"], uri=server.uri()) as (started,):
         yield started
 
 

@@ -6,13 +6,13 @@ from pathlib import Path
 
 import pytest
 
-from bkctl.client.bookkeeper import BookKeeper
 from bkctl.errors import BookKeeperError
 from tests.integration.small_disk import mounted
 from tests.support.bookie_process import bkctl
 from tests.support.cluster import Cluster
 from tests.support.disk_layouts import Layout, generate_layout
 from tests.support.small_disks import MIB, Volume
+from tests.support.timeouts import connect_client
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]
 
@@ -21,7 +21,7 @@ BATCH = [bytes(64 << 10)] * 4
 
 async def fill(uri: str, directories: int) -> int:
     """Write to all directories until each has rejected an add, and return the acknowledged bytes."""
-    async with await BookKeeper.connect(uri, add_timeout_ms=60_000, slow_bookie_ms=0) as client:
+    async with await connect_client(uri, slow_bookie_ms=0) as client:
         quorums = {"ensemble_size": 1, "write_quorum_size": 1, "ack_quorum_size": 1}
         writers = [await client.create_ledger(**quorums) for _ in range(directories)]
         accepted_bytes = 0

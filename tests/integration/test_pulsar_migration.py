@@ -9,7 +9,6 @@ from typing import Any
 import pytest
 
 from bkctl.admin.rpc.client import connect
-from bkctl.client import BookKeeper
 from bkctl.errors import BookieExitCode, MetadataMigrationError, MetadataStoreError
 from bkctl.formats.ledger_path import ManagerType, ledger_path
 from bkctl.metadata.api import ANY_VERSION
@@ -19,6 +18,7 @@ from tests.support.cluster import Cluster
 from tests.support.command_line import COMMAND_TIMEOUT_S, CommandLine
 from tests.support.polling import eventually_async
 from tests.support.pulsar_migration import PARTICIPANTS, TARGET, cluster_at, uri
+from tests.support.timeouts import connect_client
 
 __all__ = ["uri"]
 
@@ -30,7 +30,7 @@ ONE_REPLICA = {"ensemble_size": 1, "write_quorum_size": 1, "ack_quorum_size": 1}
 @pytest.fixture
 def bookie(uri: str, tmp_path: Path) -> Iterator[BookieProcess]:
     with Cluster(tmp_path, uri=uri, initialize=False) as cluster:
-        yield cluster.add(NAME, ["gcWaitTime=200", "zkTimeout=40000"])
+        yield cluster.add(NAME, ["gcWaitTime=200"])
 
 
 async def health(bkctl: CommandLine, uri: str) -> dict[str, Any]:
@@ -55,7 +55,7 @@ async def test_a_bookie_and_autorecovery_live_through_a_failed_and_a_completed_m
         assert (await health(bkctl, uri))["PULSAR_MIGRATION_BLOCKED"]["subjects"] == holders
         assert "holds the participant node" in bookie.log.read_text()
 
-        async with await BookKeeper.connect(uri) as client, await connect(store.registration, NAME) as admin:
+        async with await connect_client(uri) as client, await connect(store.registration, NAME) as admin:
             first, second, still_open = [await client.create_ledger(**ONE_REPLICA) for _ in range(3)]
             for writer in (first, second):
                 await writer.append(b"entry")

@@ -8,10 +8,10 @@ from pathlib import Path
 
 import pytest
 
-from bkctl.client import BookKeeper
 from bkctl.streams import LedgerShape, LogNamespace
 from tests.support.cluster import Cluster
 from tests.support.command_line import CommandLine
+from tests.support.timeouts import CLIENT_TIMEOUTS, connect_client
 
 pytestmark = [pytest.mark.fault("F75"), pytest.mark.long, pytest.mark.xdist_group("reader memory")]
 
@@ -107,7 +107,7 @@ _CASES = [
 
 
 async def _fill(uri: str) -> None:
-    async with await BookKeeper.connect(uri, add_timeout_ms=120_000) as client:
+    async with await connect_client(uri) as client:
         for ledger_id, write_quorum_size in (PLAIN, 2), (STRIPED, 1), (UNCONFIRMED, 2):
             ledger = await client.create_ledger(
                 ledger_id=ledger_id,
@@ -121,7 +121,7 @@ async def _fill(uri: str) -> None:
                 await ledger.add(bytes(LARGE_BYTES))  # JSON needs six bytes for each of them
             if ledger_id != UNCONFIRMED:
                 await ledger.close()
-    opening = LogNamespace.open(uri, bind=True, shape=LedgerShape(1, 1, 1), add_timeout_ms=120_000)
+    opening = LogNamespace.open(uri, bind=True, shape=LedgerShape(1, 1, 1), **CLIENT_TIMEOUTS)
     async with await opening as logs, await logs.writer("records") as writer:
         for payload in [b"small"] * 100 + [b"x" * 1_000_000] * 200:
             await writer.write(payload)

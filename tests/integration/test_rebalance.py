@@ -6,11 +6,11 @@ import sys
 
 import pytest
 
-from bkctl.client.bookkeeper import BookKeeper
 from tests.integration.replication import assert_fully_replicated, count_ledgers_on, items
 from tests.integration.small_disk import SETTINGS, mounted
 from tests.support.cluster import Cluster
 from tests.support.polling import eventually
+from tests.support.timeouts import connect_client
 
 pytestmark = pytest.mark.long
 
@@ -28,7 +28,7 @@ def cluster(empty_cluster: Cluster) -> Cluster:
 
 
 async def fill(uri: str) -> None:
-    async with await BookKeeper.connect(uri) as client:
+    async with await connect_client(uri) as client:
         for _ in range(LEDGERS):
             async with await client.create_ledger(
                 ensemble_size=2, write_quorum_size=2, ack_quorum_size=2

@@ -9,13 +9,13 @@ from pathlib import Path
 import pytest
 
 from bkctl.admin.http.client import HttpAdminClient
-from bkctl.client import BlockingBookKeeper, BookKeeper
 from bkctl.errors import BkctlError, BookieHandleNotAvailableError, ConnectionFault
 from bkctl.operations import BlockingBookKeeperAdmin, BookKeeperAdmin
 from bkctl.streams import BlockingLogNamespace
 from tests.support.cluster import Cluster
 from tests.support.ports import free_port
 from tests.support.socks_proxy import SocksServer
+from tests.support.timeouts import blocking_client, connect_client
 
 pytestmark = pytest.mark.zookeeper
 
@@ -43,11 +43,11 @@ def uri(zookeeper_server, tmp_path_factory):
     """The URI of a cluster with ledger 0, with a host name that only the proxy knows."""
     directory = tmp_path_factory.mktemp("remote")
     direct = f"zk://{zookeeper_server.hosts}/{directory.name}/ledgers"
-    cluster = Cluster(directory, 2, ["zkTimeout=60000"], uri=direct)
+    cluster = Cluster(directory, 2, uri=direct)
     http = ["httpServerEnabled=true", "httpServerHost=127.0.0.1", f"httpServerPort={free_port()}"]
     cluster.add("only-http", [*http, "bkctl.adminEnabled=false"])
     with cluster:
-        with BlockingBookKeeper(direct) as client, client.create_ledger() as ledger:
+        with blocking_client(direct) as client, client.create_ledger() as ledger:
             ledger.append(b"entry")
         yield direct.replace("127.0.0.1", "zk.test")
 
@@ -82,8 +82,8 @@ def test_a_namespace_follows_its_binding_through_the_proxy(uri, proxy):
 async def test_each_client_has_its_own_proxy_whose_failure_is_not_the_bookies(uri, proxy):
     with SocksServer() as broken:
         async with (
-            await BookKeeper.connect(uri, proxy_url=proxy.url) as first,
-            await BookKeeper.connect(uri, proxy_url=broken.url) as second,
+            await connect_client(uri, proxy_url=proxy.url) as first,
+            await connect_client(uri, proxy_url=broken.url) as second,
         ):
             broken.greeting = b"no"
             with pytest.raises(BookieHandleNotAvailableError, match=broken.url) as raised:
@@ -97,7 +97,7 @@ async def test_each_client_has_its_own_proxy_whose_failure_is_not_the_bookies(ur
 
 
 async def test_a_session_survives_a_restart_of_the_tunnel(uri, proxy):
-    async with await BookKeeper.connect(uri, proxy_url=proxy.url, session_timeout_ms=60_000) as client:
+    async with await connect_client(uri, proxy_url=proxy.url) as client:
         session = client.metadata.tree.session_id
         proxy.disconnect()
         assert len(await (await client.open_ledger(0)).read(0, 0)) == 1

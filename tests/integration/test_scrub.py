@@ -14,6 +14,7 @@ from bkctl.operations import BookKeeperAdmin
 from bkctl.types import BookieId, DigestType, EntryId, LedgerId
 from tests.support.cluster import Cluster
 from tests.support.polling import eventually_async
+from tests.support.timeouts import connect_client
 
 pytestmark = pytest.mark.long
 
@@ -77,7 +78,7 @@ async def verify_replicas(client: BookKeeper, ledger_id: LedgerId) -> None:
 
 async def scenario(uri: str, running: Cluster) -> None:
     names = [BookieId(bookie.name) for bookie in running]
-    async with await BookKeeper.connect(uri, read_timeout_ms=120_000, add_timeout_ms=120_000) as client:
+    async with await connect_client(uri) as client:
         admin, ledger_ids = BookKeeperAdmin.from_client(client), []
         for digest in DIGESTS:
             writer = await client.create_ledger(

@@ -8,15 +8,15 @@ from pathlib import Path
 
 import pytest
 
-from bkctl.client.bookkeeper import BookKeeper
 from tests.support.bookie_process import bkctl
 from tests.support.cluster import Cluster
+from tests.support.timeouts import connect_client
 from tests.support.writers import kill_writer
 
 
 async def write_open(uri: str) -> None:
     """Write ledger 2, and exit before the bookies learn the LAC of the last adds."""
-    async with await BookKeeper.connect(uri) as client:
+    async with await connect_client(uri) as client:
         ledger = await client.create_ledger(ack_quorum_size=3)
         assert ledger.ledger_id == 2
         await ledger.append_many([b"entry-%d" % i for i in range(10)])

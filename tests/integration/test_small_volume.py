@@ -9,7 +9,6 @@ from pathlib import Path
 
 import pytest
 
-from bkctl.client.bookkeeper import BookKeeper
 from bkctl.errors import BkctlError
 from tests.integration.small_disk import mounted
 from tests.support.bookie_process import BookieProcess
@@ -17,6 +16,7 @@ from tests.support.cluster import Cluster
 from tests.support.polling import eventually_async
 from tests.support.ports import free_port
 from tests.support.retention_load import RetentionLoad
+from tests.support.timeouts import connect_client
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(1800)]
 
@@ -25,7 +25,6 @@ VOLUME_BYTES = VOLUME_MIB << 20
 LIVE_SHARE = 0.70
 BYTES_PER_S = 64 << 20
 KILLS_AT = 1.5, 3.2, 3.3, 5.7, 8.1  # in volumes written
-TIMEOUTS = {"add_timeout_ms": 60_000, "read_timeout_ms": 60_000}  # allow for a busy machine
 
 
 async def kill_while_writing(bookie: BookieProcess, load: RetentionLoad, written_bytes: float) -> None:
@@ -43,7 +42,7 @@ async def test_ten_times_the_volume_is_written_without_a_rejected_add(uri: str, 
     with mounted(volume, VOLUME_MIB), Cluster(tmp_path, uri=uri) as cluster:
         bookie = cluster.add(directory=volume, port=free_port(), log=log, small=False)
         await asyncio.to_thread(bookie.start)
-        async with await BookKeeper.connect(uri, **TIMEOUTS) as client:
+        async with await connect_client(uri) as client:
             load = RetentionLoad(client, VOLUME_BYTES, LIVE_SHARE, BYTES_PER_S)
             for volumes in KILLS_AT:
                 await kill_while_writing(bookie, load, volumes * VOLUME_BYTES)

@@ -15,6 +15,7 @@ import pytest
 from bkctl.client.bookkeeper import BookKeeper
 from tests.support.bookie_process import BookieProcess
 from tests.support.cluster import Cluster
+from tests.support.timeouts import connect_client
 from tests.support.zookeeper_server import ZooKeeperServer
 
 pytestmark = [pytest.mark.long, pytest.mark.zookeeper]
@@ -46,7 +47,7 @@ asyncio.run(main())
 @contextlib.contextmanager
 def _cluster(server: ZooKeeperServer, directory: Path) -> Iterator[tuple[str, dict[str, BookieProcess]]]:
     uri = f"zk+hierarchical://{server.hosts}/{directory.name}"
-    with Cluster(directory, 4, ["zkTimeout=30000"], uri=uri) as running:
+    with Cluster(directory, 4, uri=uri) as running:
         yield uri, {bookie.name: bookie for bookie in running}
 
 
@@ -74,7 +75,7 @@ async def test_without_zookeeper_entries_are_read_and_adds_wait(
     tmp_path: Path, zookeeper_server: ZooKeeperServer
 ) -> None:
     with _cluster(zookeeper_server, tmp_path) as (uri, by_name):
-        async with await BookKeeper.connect(uri) as other, await other.create_ledger() as ledger:
+        async with await connect_client(uri) as other, await other.create_ledger() as ledger:
             await ledger.append_many([b"x"] * 100)
         async with await BookKeeper.connect(uri, session_timeout_ms=SESSION_MS) as client:
             writer = await client.create_ledger(ack_quorum_size=3)

@@ -14,6 +14,7 @@ import psutil
 from bkctl.formats import service_uri
 from tests.support.forking.process import COMMAND, run_bkctl, start_bkctl
 from tests.support.polling import eventually
+from tests.support.timeouts import bookie_timeouts
 
 READY_S_MAX = 300.0  # allows for a busy machine; an early exit is noticed at once
 
@@ -69,14 +70,12 @@ class BookieProcess:
             self.arguments += ["-j", str(journal)]
         for ledger_directory in numbered(directory, "ledgers", ledgers):
             self.arguments += ["-l", str(ledger_directory)]
-        # SQLite ends a killed bookie's session at once, so a long timeout only protects against stalls.
-        long_session = ["zkTimeout=120000"] if uri.startswith("sqlite:") else []
         sizes = (
             "journalPreAllocSizeMB=4",
             "dbStorage_writeCacheMaxSizeMb=64",
             "bkctl.reserveFileBytes=65536",
         )
-        for setting in (*(sizes if small else ()), *long_session, *settings):
+        for setting in (*(sizes if small else ()), *bookie_timeouts(uri), *settings):
             self.arguments += ["--set", setting]
         self.process: subprocess.Popen[bytes] | None = None
         self.address = ""

@@ -3,10 +3,10 @@
 import asyncio
 from pathlib import Path
 
-from bkctl.client import BookKeeper
 from bkctl.client.repair.entry_copier import EntryCopier
 from bkctl.formats.entry import Digester
 from bkctl.types import BookieId, EntryId, LedgerId
+from tests.support.timeouts import connect_client
 
 LINES = b"".join(b"<entry %d>" % number + b"." * 4000 + b"\n" for number in range(400))
 
@@ -15,7 +15,7 @@ def leave_part(uri: str, ledger_id: int, source: str, target: str, count: int) -
     """Copy the first entries of a ledger, without changing its metadata."""
 
     async def copy(ledger_id: LedgerId) -> None:
-        async with await BookKeeper.connect(uri, add_timeout_ms=60_000) as client:
+        async with await connect_client(uri) as client:
             key = Digester.of((await client.metadata.ledgers.read(ledger_id)).value).master_key
             channel = client.pool.channel(BookieId(source))
             bodies = {EntryId(n): await channel.read_entry(ledger_id, n) for n in range(count)}

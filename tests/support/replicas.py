@@ -3,17 +3,17 @@
 import contextlib
 from collections.abc import Sequence
 
-from bkctl.client.bookkeeper import BookKeeper
 from bkctl.errors import NoSuchLedgerError
 from bkctl.types import BookieId
 from tests.support.bookie_process import BookieProcess
+from tests.support.timeouts import connect_client
 
 
 async def replicas_by_ledger(
     uri: str, ledger_ids: Sequence[int], bookie_ids: Sequence[str]
 ) -> dict[int, int]:
     """Return the total number of replicas of each ledger on these bookies."""
-    async with await BookKeeper.connect(uri) as client:
+    async with await connect_client(uri) as client:
         found = dict.fromkeys(ledger_ids, 0)
         for bookie_id in bookie_ids:
             channel = client.pool.channel(BookieId(bookie_id))

@@ -22,7 +22,12 @@ from tests.upgrade.versions import Version, Writer
 pytestmark = [pytest.mark.zookeeper, pytest.mark.timeout(1800)]
 
 BOOKIES = 4
-SETTINGS = ("autoRecoveryDaemonEnabled=true", "bkctl.journalPieceBytesMin=1", "majorCompactionThreshold=0.95")
+SETTINGS = (
+    "autoRecoveryDaemonEnabled=true",
+    "bkctl.journalPieceBytesMin=1",
+    "majorCompactionThreshold=0.95",
+    "zkTimeout=10000",  # a killed bookie can restart only after its session has expired
+)
 # The test owns the bookie processes, so the command only requests a restart and waits for it.
 RESTART = "sh -c 'touch {bookie}.restart; while test -e {bookie}.restart; do sleep 0.2; done'"
 COMMIT_RECORD_IDS = (-1).to_bytes(8, signed=True) + (-0x10000).to_bytes(8, signed=True)
