@@ -7,7 +7,7 @@ from contextlib import closing
 
 from tests.support.bookie_process import numbered
 from tests.support.forking.process import path_with_bkctl
-from tests.support.polling import eventually
+from tests.support.polling import TIMEOUT_S, eventually
 
 
 def test_the_printed_commands_succeed_only_after_re_replication(bkctl, uri, empty_cluster):
@@ -29,11 +29,13 @@ def test_the_printed_commands_succeed_only_after_re_replication(bkctl, uri, empt
     assert exit_code(f"{check}-mistyped") == exit_code(f"BKCTL_METADATA_URI={uri}.missing; {check}") == 3
     eventually(lambda: empty_cluster.items("autorecovery", "list"), "the ledger is marked")
     assert exit_code(f"{wait} --timeout 3") == 124
-    spare = empty_cluster.add(settings=("autoRecoveryDaemonEnabled=true",))
+    spare = empty_cluster.add()
     spare.start()
+    # An auditor and a worker would race with the checks below, and with the change of the store.
+    empty_cluster.run("autorecovery", "replicate", "0")
     assert (exit_code(wait), exit_code(check)) == (0, 0)
     assert len(empty_cluster.items("ledger", "list", "--bookie", spare.name)) == 1
 
-    with closing(sqlite3.connect(empty_cluster.directory / "metadata.db")) as store, store:
+    with closing(sqlite3.connect(empty_cluster.directory / "metadata.db", TIMEOUT_S)) as store, store:
         store.execute("UPDATE node SET data = x'00' WHERE name = 'L0000'")
     assert exit_code(check) == 9, "a ledger with corrupt metadata may still need the disk"
