@@ -73,7 +73,7 @@ def test_waiting_for_a_turn_does_not_make_the_processor_slower() -> None:
         other.start()
     try:
         with ProcessorWatch() as beside:
-            time.sleep(0.2)
+            time.sleep(0.2)  # the period of the measurement
     finally:
         stopped.set()
         for other in others:

@@ -721,7 +721,7 @@ async def test_closing_is_not_a_session_loss(driver: Driver) -> None:
         await tree.get("/mine", events)
         tree.on_session(states.append)
         await tree.close()
-        await asyncio.sleep(0.05)
+        await asyncio.sleep(0.05)  # a wrong notification would arrive meanwhile
         assert (events, states) == ([], [])
 
 
@@ -961,7 +961,7 @@ async def test_no_event_is_missed_between_read_and_next_read(driver: Driver, wha
                 else:
                     await other.create(f"/node/{number}")
                 if number % 7 == 0:
-                    await asyncio.sleep(0.001)
+                    await asyncio.sleep(0.001)  # so that the follower sometimes catches up
 
         async def follow() -> None:
             while True:

@@ -8,7 +8,8 @@ import pytest
 
 from bkctl.metadata.api import SessionState
 from bkctl.metadata.store import MetadataStore
-from tests.conformance.tree_drivers import PATIENCE_S, ZooKeeperDriver
+from tests.conformance.tree_drivers import ZooKeeperDriver
+from tests.support.polling import eventually_async
 from tests.support.reference_cycles import cyclic_garbage
 from tests.support.zookeeper_server import ZooKeeperServer
 
@@ -16,9 +17,9 @@ pytestmark = pytest.mark.zookeeper
 
 
 async def threads_end(but: set[threading.Thread]) -> None:
-    async with asyncio.timeout(PATIENCE_S):
-        while [each for each in set(threading.enumerate()) - but if not each.name.startswith("asyncio")][1:]:
-            await asyncio.sleep(0.01)
+    await eventually_async(
+        lambda: sum(not each.name.startswith("asyncio") for each in set(threading.enumerate()) - but) <= 1
+    )
     await asyncio.sleep(0)
 
 
@@ -31,9 +32,9 @@ async def test_a_lost_session_leaves_nothing(zookeeper_server: ZooKeeperServer) 
     async def lose_session() -> None:
         lost = tree.session_id
         await driver.lose_session(tree)
-        async with asyncio.timeout(PATIENCE_S):
-            while tree.session_id == lost or tree.session_state is not SessionState.CONNECTED:
-                await asyncio.sleep(0.01)
+        await eventually_async(
+            lambda: tree.session_id != lost and tree.session_state is SessionState.CONNECTED, "a new session"
+        )
         await threads_end(before)  # except for the new session's thread
 
     try:

@@ -22,10 +22,8 @@ from bkctl.metadata.drivers.sqlite_database import Database
 from bkctl.metadata.drivers.sqlite_session import end_session
 from bkctl.metadata.drivers.zookeeper import ZooKeeperTree
 from bkctl.security.oxia_access import oxia_access
-from tests.support.polling import eventually_async
+from tests.support.polling import TIMEOUT_S, eventually_async
 from tests.support.zookeeper_server import ZooKeeperServer
-
-PATIENCE_S = 60.0
 
 REAL_OXIA = os.environ.get("BKCTL_TEST_OXIA", "")
 """The URI of an empty namespace on a real Oxia server, in which the tests create and delete keys."""
@@ -125,7 +123,7 @@ class ZooKeeperDriver(Driver):
                 struct.pack(">ii", 1, Close.type),
             )
             host, port = self._address
-            with socket.create_connection((host, int(port)), PATIENCE_S) as connection:
+            with socket.create_connection((host, int(port)), TIMEOUT_S) as connection:
                 connection.sendall(b"".join(len(frame).to_bytes(4) + frame for frame in frames))
                 while connection.recv(1024):
                     pass  # until the server closes the connection
@@ -146,7 +144,7 @@ class OxiaDriver(Driver):
 
     async def lose_session(self, tree: MetadataTree) -> None:
         assert isinstance(tree, OxiaTree)
-        assert not await tree._call_all("CloseSession", tree._sessions, PATIENCE_S)
+        assert not await tree._call_all("CloseSession", tree._sessions, TIMEOUT_S)
 
     async def keys(self) -> list[str]:
         """Return all keys of the namespace, the deepest first."""

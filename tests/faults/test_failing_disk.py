@@ -237,7 +237,7 @@ class SlowFs(OsFs):
     def fdatasync(self, fd: int) -> None:
         if fd in self._journals:
             self.syncs += 1
-            time.sleep(self.sync_s)
+            time.sleep(self.sync_s)  # the slow disk
         super().fdatasync(fd)
 
 

@@ -10,7 +10,8 @@ from typing import Any
 
 import aiohttp
 
-PATIENCE_S = 60.0
+from tests.support.polling import TIMEOUT_S, eventually_async
+
 PROGRAM = "chromium"
 
 _MESSAGE_BYTES_MAX = 64 << 20
@@ -36,7 +37,7 @@ class Browser:
         command = [PROGRAM, *_FLAGS, f"--user-data-dir={self._directory}", "about:blank"]
         self._process = subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
         told = self._directory / "DevToolsActivePort"
-        async with asyncio.timeout(PATIENCE_S):
+        async with asyncio.timeout(TIMEOUT_S):
             while not told.is_file() or "\n" not in told.read_text():
                 assert self._process.poll() is None, "chromium does not start"
                 await asyncio.sleep(0.1)
@@ -49,7 +50,7 @@ class Browser:
         assert self._process is not None
         await self._session.close()
         self._process.terminate()
-        self._process.wait(PATIENCE_S)
+        self._process.wait(TIMEOUT_S)
 
     async def open(self, url: str) -> "Tab":
         assert self._session is not None
@@ -83,7 +84,7 @@ class Tab:
         number = next(self._numbers)
         self._answers[number] = asyncio.get_running_loop().create_future()
         await self._socket.send_json({"id": number, "method": method, "params": parameters})
-        async with asyncio.timeout(PATIENCE_S):
+        async with asyncio.timeout(TIMEOUT_S):
             answer = await self._answers[number]
         assert "error" not in answer, answer
         result: dict[str, Any] = answer["result"]
@@ -103,9 +104,7 @@ class Tab:
 
     async def shows(self, *words: str) -> None:
         """Wait until the program has sent all of `words`."""
-        async with asyncio.timeout(PATIENCE_S):
-            while not all(word in self.received for word in words):
-                await asyncio.sleep(0.05)
+        await eventually_async(lambda: all(word in self.received for word in words), f"{words} are sent")
 
     async def screenshot(self) -> bytes:
         """Return a screenshot as PNG."""

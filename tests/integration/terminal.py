@@ -9,8 +9,6 @@ from collections.abc import Callable
 
 from tests.support.polling import ConditionTimeoutError, eventually
 
-PATIENCE_S = 60.0
-
 
 class Terminal:
     """A context manager that runs one program in a window of `width` x `height`.
@@ -35,7 +33,7 @@ class Terminal:
         """Press keys by their tmux names, such as Enter, Escape, C-c or a character."""
         for key in keys:
             self._tmux("send-keys", key)
-            time.sleep(0.05)
+            time.sleep(0.05)  # otherwise a program may read two keys as one escape sequence
 
     def type(self, text: str) -> None:
         """Type literal text all at once."""
@@ -79,7 +77,7 @@ class Terminal:
             return condition(text)
 
         try:
-            eventually(is_shown, what, PATIENCE_S)
+            eventually(is_shown, what)
         except ConditionTimeoutError as error:
             error.add_note(text)
             raise

@@ -7,6 +7,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -14,9 +15,10 @@ import pytest
 from bkctl.formats.cookie import make_cookie
 from bkctl.metadata.store import MetadataStore
 from bkctl.types import BookieId, EntryId, LedgerId, LedgerMetadata, Segment
-from tests.integration.terminal import PATIENCE_S, Terminal
+from tests.integration.terminal import Terminal
 from tests.support.bookie_process import bkctl
-from tests.support.polling import eventually
+from tests.support.forking.process import run_bkctl
+from tests.support.polling import TIMEOUT_S, eventually
 
 SCRIPTS = Path(__file__).parents[2] / "completions"
 BOOKIES = [BookieId(f"b{n}.example.org:3181") for n in (1, 2)]
@@ -88,7 +90,7 @@ class Prompt:
         The first Tab loads the completion script, so a dynamic lookup may miss its deadline.
         """
         self._clear()
-        deadline, answer_s = time.monotonic() + PATIENCE_S, 2.0
+        deadline, answer_s = time.monotonic() + TIMEOUT_S, 2.0
         while time.monotonic() < deadline:
             self.terminal.press("C-u")
             self.terminal.type(line)
@@ -104,7 +106,7 @@ class Prompt:
 
     def _clear(self) -> None:
         """Clear the line. If the shell is still completing, the first Ctrl-C only cancels that."""
-        deadline = time.monotonic() + PATIENCE_S
+        deadline = time.monotonic() + TIMEOUT_S
         while time.monotonic() < deadline:
             self.terminal.press("C-c", "C-l")
             next_press = time.monotonic() + 2.0
@@ -160,12 +162,14 @@ def test_tab_knows_commands_options_and_values(prompt: Prompt) -> None:
 
 
 def test_tab_knows_bookies_ledgers_and_contexts(prompt: Prompt, uri: str, tmp_path: Path) -> None:
-    added = subprocess.run(
-        [sys.executable, "-m", "bkctl", "context", "add", "staging", uri],
-        env={**os.environ, "XDG_CONFIG_HOME": str(tmp_path)},
-        check=False,
-    )
-    assert added.returncode == 0
+    environment = os.environ | {"XDG_CONFIG_HOME": str(tmp_path), "XDG_CACHE_HOME": str(tmp_path / "cache")}
+    run = partial(run_bkctl, env=environment, capture_output=True, check=True)
+    run(["context", "add", "staging", uri])
+    # A refresh of the cache is killed after 5 s, which a new interpreter on a busy machine can spend on
+    # imports. A forked command has none to do, and Tab uses its results even when they are stale.
+    eventually(lambda: run(["__values", "bookies", "-u", uri]).stdout, "the bookies are cached")
+    eventually(lambda: run(["__values", "ledgers", "-u", uri]).stdout, "the ledgers are cached")
+
     text = prompt.tab("bkctl bookie show ", *BOOKIES)
     if prompt.shell != "bash":
         assert "lost" in text

@@ -63,7 +63,7 @@ async def one_round(
     delay_s = random.Random(seed).uniform(0.02, 0.6)
 
     def kill() -> None:
-        time.sleep(delay_s)
+        time.sleep(delay_s)  # any moment is valid
         for bookie in running:
             bookie.kill()
 

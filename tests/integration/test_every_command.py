@@ -201,7 +201,7 @@ def test_ctrl_c_ends_it_with_130_and_no_traceback(made: Samples, command: str, t
     process = line.start(*command.split(), *words, "-u", made.uri)
     try:
         eventually(lambda: process.poll() is not None or has_begun(process), "it has begun")
-        time.sleep(WORKS_S)
+        time.sleep(WORKS_S)  # it must not end by itself
         assert process.poll() is None, process.communicate()
         code, _, err = interrupted(process, signal.SIGINT)
         assert code == ExitCode.INTERRUPTED, err

@@ -7,6 +7,7 @@ import pytest
 
 from bkctl.errors import LedgerFencedError
 from tests.support.cluster import Cluster
+from tests.support.polling import eventually_async
 from tests.support.timeouts import connect_client
 
 
@@ -28,9 +29,7 @@ async def fence_a_busy_writer(uri: str) -> None:
                 await asyncio.sleep(0.002)
 
         writing = asyncio.create_task(keep_writing())
-        async with asyncio.timeout(60):
-            while ledger.last_add_confirmed < 1000:
-                await asyncio.sleep(0.01)
+        await eventually_async(lambda: ledger.last_add_confirmed >= 1000, "the first adds")
         reader = await recoverer.open_ledger(ledger.ledger_id)
         end = reader.last_add_confirmed
         assert reader.metadata.closed

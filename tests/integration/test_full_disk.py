@@ -196,9 +196,8 @@ async def test_a_disk_fills_up_and_is_freed_again_and_again(disk: Path, uri: str
                 kept |= dict(list(written.items())[:1])
                 for ledger_id in written.keys() - kept.keys():
                     await client.delete_ledger(ledger_id)
-                async with asyncio.timeout(PATIENCE_S):  # not only what old journals gave back
-                    while usable_bytes(disk) < 40 * MIB:
-                        await asyncio.sleep(0.05)
+                # Deleting old journals alone frees less than this.
+                await eventually_async(lambda: usable_bytes(disk) >= 40 * MIB, "free space", PATIENCE_S)
                 await until_writable(client)
                 await check(client, kept)
                 print(
@@ -247,9 +246,9 @@ async def test_deleting_ledgers_frees_a_completely_full_disk(
         async with await connect_client(uri) as client:
             written: dict[LedgerId, int] = {}
             writing = asyncio.create_task(write_until_refused(client, written, pause_s=SLOWLY_S / 10))
-            async with asyncio.timeout(PATIENCE_S):
-                while sum(written.values()) * ENTRY_BYTES < 20 * MIB:
-                    await asyncio.sleep(0.01)
+            await eventually_async(
+                lambda: sum(written.values()) * ENTRY_BYTES >= 20 * MIB, "20 MiB", PATIENCE_S
+            )
             if moment != "writing":
                 writing.cancel()
                 await asyncio.to_thread(bkctl, "bookie", "flush", "bookie-1", "-u", uri)
@@ -263,9 +262,10 @@ async def test_deleting_ledgers_frees_a_completely_full_disk(
             kept = dict([next(iter(written.items()))])
             for ledger_id in written.keys() - kept.keys():
                 await client.delete_ledger(ledger_id)
-            async with asyncio.timeout(PATIENCE_S):
-                while sum(map(file_bytes, (disk / "bookie/ledgers/current").glob("*.log"))) > 8 * MIB:
-                    await asyncio.sleep(0.05)
+            logs = disk / "bookie/ledgers/current"
+            await eventually_async(
+                lambda: sum(map(file_bytes, logs.glob("*.log"))) <= 8 * MIB, "GC", PATIENCE_S
+            )
             await check(client, kept)
 
 
@@ -330,7 +330,7 @@ async def test_a_disk_that_is_unmounted_is_not_written_beneath_and_the_other_is_
             here = {ledger_id: n for ledger_id, n in written.items() if ledger_id % 2 == 0}
             assert sum(here.values()) > 0
             await check(client, here)
-            await asyncio.sleep(1)
+            await asyncio.sleep(1)  # a flush or a disk check could write beneath meanwhile
             assert list(beneath.iterdir()) == []
             assert bookie.process is not None
             assert bookie.process.poll() is None

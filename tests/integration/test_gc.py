@@ -51,7 +51,7 @@ async def write(uri: str) -> list[LedgerId]:
         for first in range(0, ENTRIES, 20):
             for number, writer in enumerate(writers):
                 await writer.append_many([payload(number, n) for n in range(first, first + 20)])
-            await asyncio.sleep(0.11)
+            await asyncio.sleep(0.11)  # so that the batches are flushed separately
         for writer in writers:
             await writer.close()
         return [writer.ledger_id for writer in writers]
@@ -83,7 +83,7 @@ def test_space_comes_back_and_live_entries_stay_under_kills(tmp_path: Path) -> N
         asyncio.run(delete(uri, [i for i in ledger_ids if i not in kept.values()]))
         for _ in range(4):
             for bookie in running:
-                time.sleep(rng.uniform(0.05, 0.6))
+                time.sleep(rng.uniform(0.05, 0.6))  # any moment is valid
                 bookie.kill()
                 bookie.start()
             asyncio.run(check(uri, kept))

@@ -85,7 +85,7 @@ async def test_without_zookeeper_entries_are_read_and_adds_wait(
                 assert len(await reader.read(0, 99)) == 100  # by the first connection to each bookie
                 by_name[writer.metadata.last_segment.ensemble[0]].kill()
                 add = writer.append(b"waits")
-                await asyncio.sleep(2 * SESSION_MS / 1000)
+                await asyncio.sleep(2 * SESSION_MS / 1000)  # the outage outlasts the session
                 assert not add.done()
             finally:
                 zookeeper_server.resume()

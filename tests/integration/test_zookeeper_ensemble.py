@@ -81,7 +81,7 @@ async def test_a_frozen_server_a_lost_quorum_and_a_restored_snapshot(ensemble, r
     url = exporter.stdout.readline().decode().removeprefix("ready ").strip()
 
     async def exports(*lines):
-        await asyncio.sleep(0.3)
+        await asyncio.sleep(0.3)  # limits the rate of scrapes
         with await asyncio.to_thread(urllib.request.urlopen, url) as response:
             return set(lines) <= set(response.read().decode().splitlines())
 

@@ -187,7 +187,7 @@ def _download(pom: Path, to: Path, options: Sequence[str]) -> None:
         except AssertionError:
             if attempt == _DOWNLOADS_MAX:
                 raise
-            time.sleep(5 * attempt)
+            time.sleep(5 * attempt)  # backs off before the next download
 
 
 def _run(*command: str, environment: Mapping[str, str] | None = None) -> None:

@@ -67,7 +67,7 @@ async def test_long_poll_ends_with_the_entry_as_soon_as_it_is_confirmed(cluster:
         reader = await reading.open_ledger_no_recovery(writer.ledger_id)
         for entry_id in range(5):
             poll = asyncio.create_task(reader.poll(EntryId(entry_id), 60_000))
-            await asyncio.sleep(0.02)
+            await asyncio.sleep(0.02)  # a poll that does not wait would end meanwhile
             assert not poll.done()
             await writer.add(payload(entry_id + 1, SIZE))  # carries the LAC of the previous entry
             async with asyncio.timeout(PATIENCE_S):

@@ -16,7 +16,7 @@ from tests.interop.apache import Apache, JavaClient, forget
 from tests.interop.commands import Commands
 from tests.interop.java_bookies import STORAGES, JavaCluster, java_bookies
 from tests.support.command_line import COMMAND, CommandLine
-from tests.support.polling import eventually
+from tests.support.polling import TIMEOUT_S, eventually
 from tests.unit.pulsar.broker_bytes import entry, in_batch, made_for
 
 ENTRIES = 400
@@ -139,7 +139,7 @@ def test_prometheus_gets_metrics_of_java_bookies(cluster: JavaCluster, tmp_path:
     url = process.stdout.readline().decode().removeprefix("ready ").strip()
 
     def all_are_up() -> bool:
-        with urllib.request.urlopen(url, timeout=30) as answer:
+        with urllib.request.urlopen(url, timeout=TIMEOUT_S) as answer:
             text = answer.read().decode()
         return all(f'bkctl_health_bookie_up{{bookie_id="{name}"}} 1\n' in text for name in NAMES)
 

@@ -11,7 +11,7 @@ from tests.interop.apache import Apache, JavaBookie, running
 from tests.interop.keys import PASSWORD, keys
 from tests.support.certificates import Authority
 from tests.support.command_line import CommandLine
-from tests.support.polling import eventually
+from tests.support.polling import TIMEOUT_S, eventually
 from tests.support.ports import free_port
 
 
@@ -115,7 +115,7 @@ def _exporter(bkctl: CommandLine, uri: str) -> None:
     url = process.stdout.readline().decode().removeprefix("ready ").strip()
 
     def counts_compactions() -> bool:
-        with urllib.request.urlopen(url, timeout=30) as answer:
+        with urllib.request.urlopen(url, timeout=TIMEOUT_S) as answer:
             return 'bkctl_exporter_bookie_major_compactions{bookie_id="j1"}' in answer.read().decode()
 
     eventually(counts_compactions, "the bookie's own figures are there")

@@ -22,7 +22,7 @@ from bkctl.types import (
 )
 from tests.interop.apache import JavaClient, JavaDriver, JavaError
 from tests.interop.stored import as_java, opened, rows, shown_by_java, stored_bytes
-from tests.support.polling import eventually
+from tests.support.polling import TIMEOUT_S, eventually
 
 _ids = itertools.count(1_000)
 _TOKEN = 0x0123456789ABCDEF
@@ -225,7 +225,7 @@ async def test_java_is_notified_of_changes_and_of_the_deletion_by_bkctl(client: 
 async def test_bkctl_is_notified_of_changes_and_of_the_deletion_by_java(client: JavaClient, uri: str) -> None:
     ledger_id = LedgerId(next(_ids))
     told: asyncio.Queue[Versioned[LedgerMetadata] | None] = asyncio.Queue()
-    async with opened(uri) as store, asyncio.timeout(30):
+    async with opened(uri) as store, asyncio.timeout(TIMEOUT_S):
         await store.ledgers.create(_content(3, "OPEN", "MAC"), ledger_id, creator_token=_TOKEN)
         await store.ledgers.watch(ledger_id, told.put_nowait)
         for version in (0, 1, 2):

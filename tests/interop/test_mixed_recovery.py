@@ -46,7 +46,7 @@ def start(writer: Side, seed: int) -> LedgerId:
     writer.start_pipeline()
     if seed % 5:
         wait_acked(writer, rng.randrange(2_000))
-    time.sleep(rng.random() * 0.02)
+    time.sleep(rng.random() * 0.02)  # any moment is valid
     return ledger_id
 
 
@@ -96,7 +96,7 @@ def test_two_recoverers_one_of_each_kind_find_one_end(sides: Sides, writes: str,
     kind, ends = shape_of(seed).digest, {}
 
     def recover(side: Side, delay_s: float) -> None:
-        time.sleep(delay_s)
+        time.sleep(delay_s)  # varies which recovery starts first
         ends[side.name] = side.recover(ledger_id, kind)
 
     delay_s = random.Random(seed).random() * 0.01

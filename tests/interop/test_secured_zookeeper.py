@@ -165,6 +165,6 @@ def test_a_keytab_gets_another_ticket_when_the_first_one_has_ended(secured: Kerb
         for pause_s in (_TICKET_S + 1, 0):
             async with secured.session(settings) as tree:
                 assert await tree.exists("/") is not None
-            await asyncio.sleep(pause_s)
+            await asyncio.sleep(pause_s)  # the first ticket expires
 
     asyncio.run(log_in_again())

@@ -21,6 +21,7 @@ from bkctl.placement.balance import ReplicaMove
 from bkctl.quorum.schedule import RoundRobinSchedule
 from bkctl.replicas.checker import LedgerChecker
 from bkctl.types import BookieId, EntryId, LedgerId, LedgerMetadata
+from tests.support.polling import TIMEOUT_S
 from tests.unit.client.fake_cluster import FakeCluster, FakePool
 
 B1, B2, B3, B4 = (BookieId(f"b{n}") for n in range(1, 5))
@@ -120,7 +121,7 @@ async def outcomes(work: Evacuation, *ledger_ids: LedgerId) -> dict[LedgerId, tu
     def settled(ledger_id: LedgerId, outcome: EvacuationOutcome, error: BkctlError | None) -> None:
         found[ledger_id] = outcome, str(error or "")
 
-    async with asyncio.timeout(30):
+    async with asyncio.timeout(TIMEOUT_S):
         await work.run(ledger_ids, settled)
     return found
 

@@ -3,6 +3,7 @@
 import fcntl
 import os
 import shutil
+import signal
 from pathlib import Path
 
 import pytest
@@ -158,10 +159,7 @@ def test_a_bookie_that_runs_is_left_alone(
         (fcntl.flock if path.is_dir() else fcntl.lockf)(fd, fcntl.LOCK_EX)
         os.write(other, b"x")
         os.close(other)
-        os.read(os.open("/dev/zero", os.O_RDONLY), 1)
-        import time
-
-        time.sleep(60)
+        signal.pause()
         os._exit(0)
     try:
         assert os.read(pipe, 1) == b"x"

@@ -15,7 +15,7 @@ import pytest
 from bkctl.cli.shared.payload_sinks import RawPayloadSink
 from bkctl.streams import BlockingLogNamespace, Dlsn, LedgerShape
 from tests.support.command_line import CommandLine
-from tests.support.polling import eventually
+from tests.support.polling import TIMEOUT_S, eventually
 from tests.support.sweeps import sweep
 from tests.unit.cli.conftest import Bkctl
 from tests.unit.cli.json_output import items
@@ -92,7 +92,7 @@ def test_a_ledger_writer_with_idle_input_exits_when_an_add_fails(
     assert next_line(writer).startswith(b'{"entry_id":0,"ledger_id":')
     assert bkctl("ledger", "recover", "0", "--yes").code == 0
     send(writer, b"two\n")
-    assert writer.wait(30) == 8
+    assert writer.wait(TIMEOUT_S) == 8
     assert "stored up to entry 0" in errors(writer)
 
 
@@ -102,7 +102,7 @@ def test_an_idle_stream_writer_exits_when_it_is_taken_over(uri: str, processes: 
     send(writer, b"one\n")
     assert next_line(writer) == b'{"dlsn":"1,0,0"}\n'
     append(uri, b"two")
-    assert writer.wait(30) == 8
+    assert writer.wait(TIMEOUT_S) == 8
     assert "another writer has taken over stream jobs" in errors(writer)
 
 
@@ -111,7 +111,7 @@ def test_a_stream_writer_exits_when_its_positions_cannot_be_printed(uri: str, pr
     writer = processes.start("log", "write", "jobs", "--ids", "-u", uri)
     hang_up(writer)
     send(writer, b"one\n")
-    assert writer.wait(30) == 141
+    assert writer.wait(TIMEOUT_S) == 141
     assert "Traceback" not in errors(writer)
 
 
@@ -138,7 +138,7 @@ def test_a_follower_exits_when_its_pipe_closes(
     follower = processes.start(*command.split(), "-u", uri)
     assert next_line(follower)
     hang_up(follower)
-    assert follower.wait(30) == 141
+    assert follower.wait(TIMEOUT_S) == 141
     assert "Traceback" not in errors(follower)
 
 
@@ -230,7 +230,7 @@ def test_records_that_stay_in_a_closed_pipe_are_not_committed(
     assert reader.stdout is not None
     assert os.read(reader.stdout.fileno(), 2) == b"a\n"
     hang_up(reader)
-    assert (reader.wait(30), position(bkctl)) == (141, None)
+    assert (reader.wait(TIMEOUT_S), position(bkctl)) == (141, None)
 
 
 @pytest.mark.system
@@ -249,7 +249,7 @@ def test_a_follower_waits_for_its_stream_and_commits_while_it_runs(
     append(uri, b"b")
     assert next_line(follower) == b"b\n"
     follower.send_signal(signal.SIGTERM)
-    assert (follower.wait(30), position(bkctl)) == (143, "2,0,0")
+    assert (follower.wait(TIMEOUT_S), position(bkctl)) == (143, "2,0,0")
 
 
 def test_a_dash_is_an_entry_from_stdin(bkctl: Bkctl, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -12,6 +12,7 @@ from bkctl.server.environment import Environment
 from bkctl.server.start_stop import BookieServer, start_bookie
 from bkctl.storage.fs import Fs, OsFs
 from tests.support.embedded_bookie import peers_of, settings_for
+from tests.support.polling import TIMEOUT_S
 
 
 class ThreadedBookie:
@@ -33,7 +34,7 @@ class ThreadedBookie:
         self.call(self._start())
 
     def call(self, coroutine: Coroutine[Any, Any, Any]) -> Any:
-        return asyncio.run_coroutine_threadsafe(coroutine, self._loop).result(30)
+        return asyncio.run_coroutine_threadsafe(coroutine, self._loop).result(TIMEOUT_S)
 
     def skip_time(self, span_s: float) -> None:
         """Advance the clock of its event loop, so that the timers of this span expire at once."""

@@ -211,7 +211,7 @@ async def test_each_batch_of_records_is_timed_from_its_own_call():
         before = logs.statistics()
         writer.append(b"slow")
         await asyncio.sleep(0.1)
-        time.sleep(0.01)
+        time.sleep(0.01)  # latencies are measured on the real clock
         began_s = time.perf_counter()
         writer.append_many([b"fast"] * 3)
         assert logs.statistics().queued_bytes == 4 * (4 + RECORD_HEADER_BYTES)

@@ -22,6 +22,7 @@ from bkctl.localcluster.state import (
     stop_processes,
     write_state,
 )
+from tests.support.polling import TIMEOUT_S
 
 Child = subprocess.Popen[bytes]
 
@@ -69,7 +70,7 @@ def test_corrupt_state_is_reported(tmp_path: Path, text: str) -> None:
 
 
 def test_processes_are_ended(child: Child) -> None:
-    assert stop_processes([identity(child)], timeout_s=10) == 0
+    assert stop_processes([identity(child)], timeout_s=TIMEOUT_S) == 0
     assert child.wait() == -signal.SIGTERM
 
 

@@ -1,11 +1,11 @@
 """A bookie's settings and indexes over HTTP, in the format of Java bookies."""
 
-import asyncio
 import json
 from functools import partial
 from pathlib import Path
 
 from tests.support.http_client import HTTP, http_request
+from tests.support.polling import eventually_async
 from tests.unit.admin.harness import administered_bookie, http_address
 
 
@@ -37,9 +37,7 @@ async def test_an_index_is_compacted_when_asked(tmp_path: Path) -> None:
         for count, places in enumerate((f', "entryLocations": "{path}"', ""), 1):
             wanted = f'{{"entryLocationRocksDBCompact": "true"{places}}}'
             assert (await at("PUT", wanted))[:2] == (200, answer)
-            async with asyncio.timeout(60):
-                while server.index_compaction.in_progress:
-                    await asyncio.sleep(0.01)
+            await eventually_async(lambda: not server.index_compaction.in_progress, "the compaction ends")
             assert server.index_compaction.count == count
         [details] = json.loads((await http_request(http_address(server), "/api/v1/bookie/gc_details"))[1])
         assert details["entryLocationCompactionCounter"] == 2

@@ -25,6 +25,7 @@ from bkctl.storage.disk_executor import DiskExecutor
 from bkctl.storage.fs import OsFs
 from bkctl.storage.index import open_indexes
 from bkctl.storage.index.database import new_block_cache
+from tests.support.polling import eventually_async
 
 
 class Directory:
@@ -56,9 +57,7 @@ async def compacting(storage: Any, interval_s: float, until: Callable[[], bool])
     compaction = IndexCompaction(storage, paths_of(storage), interval_s, list)
     task = asyncio.get_running_loop().create_task(compaction.run())
     try:
-        async with asyncio.timeout(60):
-            while not until():
-                await asyncio.sleep(0.001)
+        await eventually_async(until)
     finally:
         task.cancel()
         await compaction.close()
@@ -173,9 +172,7 @@ def test_an_operator_compacts_one_index_once() -> None:
         compaction.start(paths)  # one of them is under way
         assert compaction.in_progress == set(paths)
         go_on.set()
-        async with asyncio.timeout(60):
-            while compaction.in_progress:
-                await asyncio.sleep(0.001)
+        await eventually_async(lambda: not compaction.in_progress, "the compactions end")
         await compaction.close()
         assert (one.count, other.count) == (1, 1)
 
