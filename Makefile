@@ -196,7 +196,7 @@ check: lint test ## lint, and run the default tier
 faults-page: $(READY) ## docs/guarantees.md from the cases in tests/faults
 	$(BIN)/python -m tools.pages.guarantees
 
-changes-page: $(READY) ## docs/reference/changes.md from the table in tests/unit/cli/changing_commands.py
+changes-page: $(READY) ## docs/reference/changes.md from the records in tests/commands
 	$(BIN)/python -m tools.pages.changes
 
 measure-storage: $(READY) ## measure restarts, open ledgers and churn: MINUTES=60; needs 12 GB of disk

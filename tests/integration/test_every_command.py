@@ -13,57 +13,28 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-import click
 import pytest
 
 from bkctl.__main__ import main
-from bkctl.cli.command_tree import nodes
 from bkctl.cli.exit_codes import ExitCode
 from bkctl.metadata.drivers.zookeeper import ZooKeeperTree
-from tests.integration.every_command import (
-    COMMAND_LINES,
-    HOSTILE,
-    LOCAL,
-    RUNNING,
-    WITHOUT_JSON,
-    Samples,
-    run,
-    samples,
-    shape_of,
-)
+from tests.commands import EXAMPLES, RECORDS
+from tests.integration.every_command import HOSTILE, SHAPES_FILE, Samples, run, samples, shape_of
 from tests.support.command_line import CommandLine, has_begun, interrupted
 from tests.support.polling import eventually
 from tests.support.socks_proxy import SocksServer, direct_hosts
+from tests.unit.cli.declared_traits import ON_CLUSTER
 
-SHAPES = json.loads((Path(__file__).parents[1] / "golden/data/command_shapes.json").read_text())
-LEAVES = [" ".join(node.path) for node in nodes() if not isinstance(node.command, click.Group)]
+SHAPES = json.loads(SHAPES_FILE.read_text())
+WITH_STORE = [name for name, example in EXAMPLES.items() if name in ON_CLUSTER and not example.offline]
 
 # These exit codes are valid results of a check, because a bookie of this cluster is stopped.
 VERDICTS = {ExitCode.DONE, ExitCode.PARTIAL, ExitCode.UNHEALTHY, ExitCode.DEGRADED}
 
-# On this cluster, these commands run until they are interrupted.
-ENDLESS = {
-    "events": "--follow",
-    "cluster status": "--watch",
-    "cluster wait-healthy": "--code BOOKIE_LOST",
-    "bookie ping": f"{RUNNING} -n 1000",
-    "ledger tail": "{new_ledger}",
-    "ledger diagnose": "{new_ledger} --watch 60s",
-    "log tail": "-f orders",
-    "bench write": "--seconds 600 -E 1 -w 1 -a 1",
-    "bench tail": "--seconds 600 -E 1 -w 1 -a 1",
-}
 WORKS_S = 1.0  # by then the command is working; an earlier Ctrl-C is valid too
 
 # For the tests that mostly wait. They get a second cluster, so that the run does not end on a single worker.
 OWN_WORKER = pytest.mark.xdist_group("waiting")
-
-VERDICTS_WITHOUT_STORE = {  # these report an unreachable store as their result
-    "cookie diff": ExitCode.UNREACHABLE,
-    "bookie probe": ExitCode.UNREACHABLE,
-    "health": ExitCode.UNREACHABLE,  # METADATA_UNREACHABLE is one of its problems
-    "cluster wait-healthy": ExitCode.TIMED_OUT,  # it waits for the store, too
-}
 
 
 @pytest.fixture(scope="module")
@@ -77,14 +48,7 @@ def made(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Samples]:
             yield made
 
 
-def test_every_command_has_a_golden_shape_or_a_reason() -> None:
-    assert sorted(LEAVES) == sorted([*COMMAND_LINES, *WITHOUT_JSON])
-    assert sorted(SHAPES) == sorted(COMMAND_LINES)
-    for reason in WITHOUT_JSON.values():
-        assert (Path(__file__).parents[2] / reason.rpartition("; ")[2]).exists()
-
-
-@pytest.mark.parametrize("command", COMMAND_LINES)
+@pytest.mark.parametrize("command", EXAMPLES)
 def test_json_has_its_golden_shape(made: Samples, command: str) -> None:
     code, out, err = run([*made.command_line(command), "-o", "json"])
     assert code in VERDICTS, err
@@ -121,7 +85,7 @@ def on_a_terminal(words: list[str]) -> str:
 
 @pytest.mark.parametrize(
     ("command", "form"),
-    [(name, form) for name in COMMAND_LINES for form in ("default", "csv") if not name.startswith("bench")]
+    [(name, form) for name in EXAMPLES for form in ("default", "csv") if not name.startswith("bench")]
     + [(name, form) for name in ("ledger show", "ledger read", "ledger list") for form in ("wide", "yaml")],
 )
 def test_text_of_users_does_not_drive_the_terminal(made: Samples, command: str, form: str) -> None:
@@ -133,7 +97,7 @@ def test_text_of_users_does_not_drive_the_terminal(made: Samples, command: str, 
     assert re.findall("[\x00-\x08\x0b\x0c\x0e-\x1a\x1c-\x1f\x7f-\x9f\u202e]", told) == []
 
 
-@pytest.mark.parametrize("command", [name for name in COMMAND_LINES if name != "version"])
+@pytest.mark.parametrize("command", [name for name in EXAMPLES if name != "version"])
 def test_a_closed_pipe_ends_it_silently(made: Samples, command: str, monkeypatch: pytest.MonkeyPatch) -> None:
     reading, writing = os.pipe()
     os.close(reading)
@@ -148,7 +112,7 @@ def test_a_closed_pipe_ends_it_silently(made: Samples, command: str, monkeypatch
     assert "Traceback" not in err.getvalue()
 
 
-@pytest.mark.parametrize("command", LEAVES)
+@pytest.mark.parametrize("command", RECORDS)
 def test_an_unknown_option_is_wrong_usage_in_one_line(command: str) -> None:
     code, out, err = run([*command.split(), "--nonsense"])
     assert (code, out) == (ExitCode.USAGE, "")
@@ -157,7 +121,7 @@ def test_an_unknown_option_is_wrong_usage_in_one_line(command: str) -> None:
 
 
 @OWN_WORKER
-@pytest.mark.parametrize("command", [name for name in COMMAND_LINES if name not in LOCAL])
+@pytest.mark.parametrize("command", WITH_STORE)
 def test_a_store_that_cannot_be_reached_is_reported_in_one_line(
     made: Samples, command: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -169,15 +133,16 @@ def test_a_store_that_cannot_be_reached_is_reported_in_one_line(
 
     monkeypatch.setattr(ZooKeeperTree, "__init__", impatient)
     words = made.command_line(command, uri="zk://127.0.0.1:1/ledgers")
-    patience_s = "5" if command in VERDICTS_WITHOUT_STORE else "60"  # the others fail earlier
+    verdict = EXAMPLES[command].without_store
+    patience_s = "5" if verdict else "60"  # the others fail earlier
     code, _, err = run([*words, "--timeout", patience_s])
-    assert code == VERDICTS_WITHOUT_STORE.get(command, ExitCode.UNREACHABLE), err
+    assert code == (verdict or ExitCode.UNREACHABLE), err
     assert "Traceback" not in err
-    if command not in VERDICTS_WITHOUT_STORE:
+    if not verdict:
         assert len([line for line in err.splitlines() if line.startswith("bkctl: ")]) == 1, err
 
 
-@pytest.mark.parametrize("command", [name for name in COMMAND_LINES if name not in LOCAL])
+@pytest.mark.parametrize("command", WITH_STORE)
 def test_no_connection_and_no_lookup_bypasses_the_proxy(made: Samples, command: str) -> None:
     """The second run names a ZooKeeper, and must stop at the proxy, which then requires a password."""
     words = made.command_line(command)
@@ -194,9 +159,9 @@ def test_no_connection_and_no_lookup_bypasses_the_proxy(made: Samples, command: 
 
 
 @OWN_WORKER
-@pytest.mark.parametrize("command", ENDLESS)
+@pytest.mark.parametrize("command", [name for name, example in EXAMPLES.items() if example.endless])
 def test_ctrl_c_ends_it_with_130_and_no_traceback(made: Samples, command: str, tmp_path: Path) -> None:
-    words = [made._word(word) for word in ENDLESS[command].split()]
+    words = [made._word(word) for word in EXAMPLES[command].endless.split()]
     line = CommandLine.below(tmp_path)
     process = line.start(*command.split(), *words, "-u", made.uri)
     try:

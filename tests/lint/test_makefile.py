@@ -20,7 +20,11 @@ NOT_SUITES = {
     "prepare the work": "clean help oxia-executable setup",
 }
 # The directories without a target of their own, each with a module that uses it.
-USED_BY = {"tests/pods": "tests/integration/test_pods.py", "tests/support": "tests/conftest.py"}
+USED_BY = {
+    "tests/commands": "tests/unit/cli/test_command_records.py",
+    "tests/pods": "tests/integration/test_pods.py",
+    "tests/support": "tests/conftest.py",
+}
 
 
 def test_help_describes_every_target_that_a_page_names() -> None:

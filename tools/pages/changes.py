@@ -1,6 +1,6 @@
 """Generates the tables of docs/reference/changes.md (`make changes-page`)."""
 
-from tests.unit.cli.changing_commands import OTHERS, ROWS
+from tests.commands import METADATA_CHANGES, OTHER_CHANGES
 from tools.pages.markdown import DOCS, table, update_page
 
 PAGE = DOCS / "reference/changes.md"
@@ -10,9 +10,12 @@ _ATOMIC = "unchanged or complete"
 
 def parts() -> dict[str, str]:
     """Return the table of the commands that change metadata, and that of the others."""
-    metadata = [[f"`{name}`", row.left or _ATOMIC, row.undo.text] for name, row in sorted(ROWS.items())]
+    metadata = [
+        [f"`{name}`", change.left or _ATOMIC, change.undo.text]
+        for name, change in sorted(METADATA_CHANGES.items())
+    ]
     by_state: dict[str, list[str]] = {}
-    for name, other in OTHERS.items():
+    for name, other in sorted(OTHER_CHANGES.items()):
         by_state.setdefault(other.left or _ATOMIC, []).append(name)
     others = [[_listed(names), state] for state, names in by_state.items()]
     return {
@@ -22,7 +25,7 @@ def parts() -> dict[str, str]:
 
 
 def _listed(names: list[str]) -> str:
-    return ", ".join(f"`{name}`" for name in sorted(names))
+    return ", ".join(f"`{name}`" for name in names)
 
 
 if __name__ == "__main__":

@@ -12,7 +12,7 @@ from importlib import import_module
 from itertools import groupby
 
 from bkctl.cli.command_tree import nodes
-from tests.sim.distance.budgets import BUDGETS
+from tests.commands import BUDGETS
 from tests.sim.distance.measure import faults, measure
 
 
@@ -21,16 +21,16 @@ def main():
     parser.add_argument("prefixes", nargs="*", default=[""], help="the first words of the commands")
     parser.add_argument("--trace", action="store_true", help="list the requests on the large cluster")
     options = parser.parse_args()
-    budgets = [each for each in BUDGETS if each.line.startswith(tuple(options.prefixes))]
+    budgets = {line: each for line, each in BUDGETS.items() if line.startswith(tuple(options.prefixes))}
     if not budgets:
         parser.error("no command begins with these words")
     if len(budgets) > 10:
         _import_for_all_forks()
     has_failed = False
-    for budget, (small, large) in zip(budgets, measure(budgets), strict=True):
+    for (line, budget), (small, large) in zip(budgets.items(), measure(budgets), strict=True):
         found = list(faults(budget, small, large))
         has_failed |= bool(found)
-        print(f"{small.trips:4} {large.trips:4}  {budget.line}", *found, sep="  FAULT: ", flush=True)
+        print(f"{small.trips:4} {large.trips:4}  {line}", *found, sep="  FAULT: ", flush=True)
         if options.trace:
             _print_trace(large.trace)
     return has_failed

@@ -28,7 +28,7 @@ class Count(NamedTuple):
 
 
 def measure(budgets):
-    """Return the counts of each budget's command on the small and on the large cluster."""
+    """Return the counts of each command line in `budgets` on the small and on the large cluster."""
     return zip(*(_in_fork(partial(_measure_size, budgets, size)) for size in SIZES), strict=True)
 
 
@@ -38,8 +38,8 @@ def faults(budget, small, large):
         if count.code != budget.code:
             yield f"it exits with {count.code} instead of {budget.code}: {count.messages[-600:]}"
             return
-    if max(small.trips, large.trips) > budget.trips:
-        yield f"its budget is {budget.trips} round trips"
+    if max(small.trips, large.trips) > budget.limit:
+        yield f"its budget is {budget.limit} round trips"
     if large.trips - small.trips > GROWTH_MAX:
         yield "its round trips grow with the number of items"
     if large.sessions > 1:
@@ -53,20 +53,20 @@ def _measure_size(budgets, size):
     with tempfile.TemporaryDirectory() as name, distant_cluster(Path(name), size) as cluster:
         gc.freeze()  # a collection in a fork would copy all pages
         files = _read_files(cluster.directory)
-        for budget in budgets:
-            (count,) = _in_fork(partial(_count, cluster, budget))
+        for line, budget in budgets.items():
+            (count,) = _in_fork(partial(_count, cluster, line, budget))
             yield count
             _restore_files(cluster.directory, files)
 
 
-def _count(cluster, budget):
+def _count(cluster, line, budget):
     random.seed(0)
     link = Link()
     cluster.loop.call_later(_COMMAND_S_MAX, cluster.loop.stop)
     try:
         for step in budget.before:
             cluster.prepare(step)
-        code, out, err = cluster.run(budget.line, link)
+        code, out, err = cluster.run(line, link)
     except Exception:
         code, out, err = -1, "", traceback.format_exc()
     yield Count(link.trips, link.sessions, link.scans, code, out[-300:] + err, link.trace)

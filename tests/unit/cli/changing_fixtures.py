@@ -5,7 +5,9 @@ from collections.abc import Iterator
 import pytest
 
 from bkctl.types import MetadataState
-from tests.unit.cli.changing_commands import ROWS, Row, after
+from tests.commands import METADATA_CHANGES
+from tests.commands.record import MetadataChange
+from tests.commands.states import after
 from tests.unit.cli.small_cluster import STOPPED, SmallCluster, small_cluster
 
 _STREAM_AND_EXPORTS = (
@@ -57,10 +59,10 @@ def _fill(cluster: SmallCluster) -> None:
     cluster.store(f"available/{STOPPED}", None)
 
 
-def prepare_command(cluster: SmallCluster, command: str) -> tuple[Row, list[str]]:
+def prepare_command(cluster: SmallCluster, command: str) -> tuple[MetadataChange, list[str]]:
     """The cluster as the command needs it; the command line."""
-    row = ROWS[command]
+    change = METADATA_CHANGES[command]
     cluster.bring_back("filled")
-    after(*row.settings)(cluster)
-    row.before(cluster)
-    return row, [*command.split(), *cluster.words(row.words)]
+    after(*change.settings)(cluster)
+    change.before(cluster)
+    return change, [*command.split(), *cluster.words(change.words)]

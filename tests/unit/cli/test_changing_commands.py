@@ -2,39 +2,34 @@
 
 import json
 import re
-from pathlib import Path
 from unittest.mock import AsyncMock
 
 import pytest
 
 from bkctl.operations.metadata.steps import fence_saved_metadata
+from tests.commands import METADATA_CHANGES
+from tests.commands.record import MetadataChange
+from tests.commands.shared import ASKS, TRIED
+from tests.commands.states import all_stopped
 from tests.support.sweeps import sweep
-from tests.unit.cli.changing_commands import ASKS, OTHERS, ROWS, TRIED, Row, all_stopped
 from tests.unit.cli.changing_fixtures import cluster, prepare_command
 from tests.unit.cli.declared_traits import PREVIEWED, TRAITS
 from tests.unit.cli.small_cluster import Nodes, SmallCluster
 
 __all__ = ["cluster"]  # fixtures
 
-_ROOT = Path(__file__).parents[3]
 _RECORD = "state/"  # steps that keep what is there for `undo`: alike in all commands
 _EACH_STEP = "ledger delete"  # is killed before these, too
 
-# `make test-system` kills one command of each group at every step, and `make test-long` kills the others.
-_NOT_LONG = {
-    "autorecovery off", "bookie config set", "bookie decommission", "cluster init", "cookie update",
-    "ledger delete", "log truncate", "metadata import", "rack set", "undo apply",
-}  # fmt: skip
 
-
-@sweep("command", sorted(ROWS.keys() & PREVIEWED), every=8)
+@sweep("command", sorted(METADATA_CHANGES.keys() & PREVIEWED), every=8)
 def test_a_dry_run_describes_the_change_and_changes_nothing(cluster: SmallCluster, command: str) -> None:
-    row, line = prepare_command(cluster, command)
+    change, line = prepare_command(cluster, command)
     before, runs = cluster.everything(), cluster.runs()
     previewed = cluster.run(*line, "--dry-run")
     assert previewed.code == 0, previewed
-    assert row.look == "--dry-run" or "dry run: " in previewed.out + previewed.err, previewed
-    if row.look == ASKS:
+    assert change.look == "--dry-run" or "dry run: " in previewed.out + previewed.err, previewed
+    if change.look == ASKS:
         end = line.index("--confirm") if "--confirm" in line else line.index("--yes")
         asked = cluster.run(*line[:end])
         assert (asked.code, "not confirmed: this " in asked.err) == (4, True), asked
@@ -93,17 +88,18 @@ def test_a_dry_run_lists_the_affected_objects(cluster: SmallCluster, line: str, 
 
 @pytest.mark.system
 @pytest.mark.parametrize(
-    "command", [pytest.param(name, marks=[pytest.mark.long] * (name not in _NOT_LONG)) for name in ROWS]
+    "command",
+    [pytest.param(name, marks=[pytest.mark.long] * change.long) for name, change in METADATA_CHANGES.items()],
 )
 def test_a_kill_leaves_what_can_be_finished_and_undone(cluster: SmallCluster, command: str) -> None:
-    row, line = prepare_command(cluster, command)
+    change, line = prepare_command(cluster, command)
     cluster.keep("before")
     earlier, before, seen = cluster.runs(), cluster.nodes(), [(cluster.nodes(), cluster.files())]
     whole = cluster.processes.run(*line)
-    assert whole.code in (0, row.over), whole
+    assert whole.code in (0, change.over), whole
     after, files = cluster.nodes(), _settled(cluster)
-    _check(cluster, row)
-    _undo(cluster, row, before, earlier)
+    _check(cluster, change)
+    _undo(cluster, change, before, earlier)
     for count, step in enumerate(whole.steps):
         if step.split()[1].startswith(_RECORD) and command != _EACH_STEP:
             continue
@@ -113,40 +109,40 @@ def test_a_kill_leaves_what_can_be_finished_and_undone(cluster: SmallCluster, co
         if left in seen and command != _EACH_STEP:
             continue
         seen.append(left)
-        _check_left(row, before, left[0], after, whole.steps)
-        _check(cluster, row)
+        _check_left(change, before, left[0], after, whole.steps)
+        _check(cluster, change)
         cluster.keep("left")
-        _undo(cluster, row, before, earlier)
+        _undo(cluster, change, before, earlier)
         cluster.bring_back("left")
         again = cluster.run(*line)
-        assert again.code in (0, row.over), (step, again)
+        assert again.code in (0, change.over), (step, again)
         assert _settled(cluster).items() >= files.items(), step
         if (now := cluster.nodes()) != after:
-            assert row.makes or _with_data(now).keys() == _with_data(after).keys(), step
-            _check(cluster, row)
+            assert change.makes or _with_data(now).keys() == _with_data(after).keys(), step
+            _check(cluster, change)
 
 
-@sweep("command", sorted(ROWS), every=13)
+@sweep("command", sorted(METADATA_CHANGES), every=13)
 def test_on_a_new_cluster_last_undoes_the_command_or_warns_of_it(cluster: SmallCluster, command: str) -> None:
-    row = ROWS[command]
+    change = METADATA_CHANGES[command]
     cluster.bring_back("new")
-    row.before(cluster)
-    line = [*command.split(), *cluster.words(row.first or row.words)]
-    if row.between is None:  # the other commands delete or restore the whole cluster
+    change.before(cluster)
+    line = [*command.split(), *cluster.words(change.first or change.words)]
+    if change.between is None:  # the other commands delete or restore the whole cluster
         cluster.ledger(99)
         cluster.done("ledger delete 99 --confirm 1")
     earlier, before = cluster.runs(), cluster.nodes()
     ended = cluster.run(*line)
-    assert ended.code in (0, row.over), ended
+    assert ended.code in (0, change.over), ended
     after, has_run = cluster.nodes(), cluster.runs() != earlier
-    assert has_run == (row.undo.kept and after != before)
-    if row.between is None and command != "undo apply":
+    assert has_run == (change.undo.kept and after != before)
+    if change.between is None and command != "undo apply":
         is_passed_over = not has_run and TRAITS[command].recorded and after != before
         warned = cluster.run("undo", "apply", "last", "--dry-run").err
         assert not is_passed_over or re.search(f"passes over a later change .+ ran '{command}", warned)
         assert not has_run or "passes over" not in warned
-    _undo(cluster, row, before, earlier)
-    if has_run and row.undo.text.startswith("everything") and row.between is None:
+    _undo(cluster, change, before, earlier)
+    if has_run and change.undo.text.startswith("everything") and change.between is None:
         assert _settings_and_data(cluster.nodes()) == _settings_and_data(before)
 
 
@@ -158,37 +154,39 @@ def _settings_and_data(found: Nodes) -> Nodes:
     }
 
 
-def _check_left(row: Row, before: Nodes, left: Nodes, after: Nodes, steps: list[str]) -> None:
+def _check_left(change: MetadataChange, before: Nodes, left: Nodes, after: Nodes, steps: list[str]) -> None:
     changed = {path for path in left.keys() | before.keys() if left.get(path) != before.get(path)}
     assert changed <= {word for step in steps for word in step.split()}, "it touched what it never does"
-    tried = [left[path] for path in changed if row.left is TRIED and left[path]]
+    tried = [left[path] for path in changed if change.left is TRIED and left[path]]
     assert [data for data in tried if b"application" not in data or b"bkctl" not in data] == []
     is_untouched = _with_data(left) == _with_data(before)
-    assert row.left or is_untouched or _with_data(left).keys() == _with_data(after).keys(), "half done"
+    assert change.left or is_untouched or _with_data(left).keys() == _with_data(after).keys(), "half done"
 
 
-def _check(cluster: SmallCluster, row: Row) -> None:
+def _check(cluster: SmallCluster, change: MetadataChange) -> None:
     """All that is there can be read."""
     found = cluster.run("metadata", "verify")
     # These commands delete the ledgers of a stream before its segments, or without them.
-    orphans = any(row is ROWS[name] for name in ("log delete", "cluster nuke", "metadata format"))
-    expected = (row.between or "^$") + r"|segment \d+\) is missing" * orphans
+    orphans = any(
+        change is METADATA_CHANGES[name] for name in ("log delete", "cluster nuke", "metadata format")
+    )
+    expected = (change.between or "^$") + r"|segment \d+\) is missing" * orphans
     assert found.code == 0 or re.search(expected, found.out + found.err), found
     assert cluster.unreadable() == []
 
 
-def _undo(cluster: SmallCluster, row: Row, before: Nodes, earlier: list[str]) -> None:
+def _undo(cluster: SmallCluster, change: MetadataChange, before: Nodes, earlier: list[str]) -> None:
     """Undo what the command did."""
     runs = [run for run in cluster.runs() if run not in earlier]
-    assert len(runs) <= row.undo.kept
+    assert len(runs) <= change.undo.kept
     for run in runs:
         undone = cluster.run("undo", "apply", run, "--yes")
-        if undone.code and row.undo.says:
-            assert row.undo.says in undone.out + undone.err
+        if undone.code and change.undo.says:
+            assert change.undo.says in undone.out + undone.err
             return
         assert undone.code == 0, undone
         now = cluster.nodes()
-        if row.before is all_stopped:  # the way back is a full restore, which fences open ledgers
+        if change.before is all_stopped:  # the way back is a full restore, which fences open ledgers
             now |= {
                 path: data for path, data in before.items() if now.get(path) == fence_saved_metadata(data)
             }
@@ -203,15 +201,3 @@ def _settled(cluster: SmallCluster) -> dict[str, bytes]:
 def _with_data(found: Nodes) -> Nodes:
     """An empty folder may be left, or be missing."""
     return {path: data for path, data in found.items() if data}
-
-
-def test_every_command_that_changes_metadata_has_a_row() -> None:
-    """The old shell's names run the code of the new ones."""
-    changing = {
-        name
-        for name, traits in TRAITS.items()
-        if traits.prompts or (traits.changes and traits.applies("--read-only"))
-    }
-    changing -= {"autorecovery start", "bookie start", "cluster up", "cluster down"}  # they run processes
-    assert changing - {"index compact"} == ROWS.keys() | OTHERS.keys()  # a compaction keeps all contents
-    assert [other.test for other in OTHERS.values() if not (_ROOT / other.test).exists()] == []

@@ -6,26 +6,16 @@ import json
 import pytest
 
 from bkctl.localcluster.state import BookieState, ClusterState, write_state
+from tests.commands import CHANGES, CHANGING_LINES, METADATA_CHANGES
 from tests.support.sweeps import sweep
-from tests.unit.cli.changing_commands import ROWS
 from tests.unit.cli.changing_fixtures import cluster
-from tests.unit.cli.changing_inputs import FAILING, NO_CLUSTER, VALID
 from tests.unit.cli.declared_traits import CHANGING, PREVIEWED, TRAITS
 
 __all__ = ["cluster"]  # fixtures
 
 _USAGE_ERRORS = ("--nonsense", "--output nonsense", "--limit nonsense", "--timeout nonsense")
 _ROW_ERRORS = ("--columns nonsense", "--sort nonsense", "--filter nonsense=1", "--filter nonsense")
-_SEVERAL_FORMS = {
-    "autorecovery audit",
-    "ledger accept-loss",
-    "ledger fence",
-    "ledger recover",
-    "metadata restore",
-    "undo apply",
-}
-# These create a missing store, or do not open it.
-_WITHOUT_STORE = {"cluster init", "cluster down", "metadata restore"}
+_NO_CLUSTER = "-u sqlite://{work}/missing.db"
 
 
 @pytest.fixture(scope="module", autouse=True)
@@ -41,9 +31,9 @@ def prepare(cluster, command):
     cluster.bring_back("extended")
     if command == "index compact":
         (cluster.work / "f/ledgers/current/locations").mkdir()
-    if command in ROWS:
-        ROWS[command].before(cluster)
-    return f"{command} {VALID[command]}"
+    if command in METADATA_CHANGES:
+        METADATA_CHANGES[command].before(cluster)
+    return CHANGING_LINES[command]
 
 
 def state_of(cluster):
@@ -58,9 +48,7 @@ def run_unchanged(cluster, line):
     return result
 
 
-def test_every_changing_command_is_covered_and_declares_its_columns():
-    assert VALID.keys() == CHANGING
-    assert FAILING.keys() == PREVIEWED
+def test_every_changing_command_declares_its_columns():
     assert [name for name in CHANGING if TRAITS[name].rows and not TRAITS[name].columns()] == []
 
 
@@ -102,9 +90,9 @@ def test_read_only_mode_refuses_the_change_and_its_dry_run(cluster, command):
 def test_a_dry_run_changes_nothing_and_fails_like_the_real_run(cluster, command):
     valid = prepare(cluster, command)
     run_unchanged(cluster, f"{valid} --dry-run")
-    lines = [f"{command} {words}" for words in FAILING[command]]
-    if TRAITS[command].cluster and command not in _WITHOUT_STORE:
-        lines.append(f"{valid} {NO_CLUSTER}")
+    lines = [f"{command} {words}" for words in CHANGES[command].failing]
+    if TRAITS[command].cluster and CHANGES[command].needs_store:
+        lines.append(f"{valid} {_NO_CLUSTER}")
     for line in lines:
         before = state_of(cluster)
         previewed = run_unchanged(cluster, f"{line} --dry-run")
@@ -116,12 +104,12 @@ def test_a_dry_run_changes_nothing_and_fails_like_the_real_run(cluster, command)
             prepare(cluster, command)
 
 
-@sweep("command", sorted(ROWS), every=8)
+@sweep("command", sorted(METADATA_CHANGES), every=8)
 def test_the_declared_columns_are_those_of_the_result(cluster, command):
     result = cluster.run(*cluster.words(prepare(cluster, command)), "-o", "csv")
     printed = set(result.out.splitlines()[0].split(","))
     declared = {column.key for column in TRAITS[command].columns() if column.only != "people"}
-    assert printed < declared if command in _SEVERAL_FORMS else printed == declared
+    assert printed < declared if CHANGES[command].several_forms else printed == declared
 
 
 def test_a_dry_run_on_a_protected_cluster_still_shows_its_plan(cluster):

@@ -29,11 +29,11 @@ from bkctl.metadata.drivers.sqlite_database import Database
 from bkctl.operations import BlockingBookKeeperAdmin
 from bkctl.security.child_process import child_bkctl
 from bkctl.streams import BlockingLogNamespace
+from tests.commands import CHANGES, CHANGING_LINES, METADATA_CHANGES
+from tests.commands.shared import SERVER
 from tests.support.forking.process import path_with_bkctl, run_bkctl
 from tests.support.sweeps import sweep
-from tests.unit.cli.changing_commands import ROWS
 from tests.unit.cli.changing_fixtures import cluster, prepare_command  # noqa: F401 # a fixture
-from tests.unit.cli.changing_inputs import SHELL_VALID, VALID
 from tests.unit.cli.declared_traits import NODES
 
 OPTIONS = ("-u", "-C", "-c")
@@ -42,13 +42,10 @@ OF_SHELL = ("use", "repl -u", "repl -C", "repl -c")
 PAIRS = list(itertools.combinations((*OPTIONS, *OF_SHELL, *DEFAULTS), 2))  # the first of each pair wins
 DELETE = ["ledger", "delete", "1", "--confirm", "1"]
 
-WITHOUT_STORE = {
-    "cluster down", "cluster bookie add", "cluster bookie kill", "cluster bookie start",
-    "cluster bookie stop", "generate k8s", "bookie layout finalize", "shell convert-to-db-storage",
-    "shell convert-to-interleaved-storage", "shell rebuild-db-ledger-locations-index",
-    "shell rebuild-db-ledgers-index", "shell regenerate-interleaved-storage-index-file",
-}  # fmt: skip
-SERVERS = {"bookie start", "autorecovery start"}  # test_bookie_options.py covers their settings
+WITHOUT_STORE = {name for name, change in CHANGES.items() if not change.opens_store}
+# test_bookie_options.py covers the settings of the servers.
+SERVERS = {name for name, change in CHANGES.items() if change.no_dry_run == SERVER}
+SHELL_LINES = {name: line for name, line in CHANGING_LINES.items() if name.startswith("shell ")}
 COMMANDS = {
     " ".join(node.path): node
     for node in NODES
@@ -60,7 +57,7 @@ LINES = {
     "cluster init": "cluster init",
     "cluster rolling-restart": "cluster rolling-restart --exec true,{{bookie}}",
     "metadata backup": "metadata backup {work}/new.gz",
-    **SHELL_VALID,
+    **SHELL_LINES,
 }
 
 
@@ -77,7 +74,7 @@ class TwoClusters:
 
     def prepare(self, command="ledger delete"):
         """Bring both clusters into the state that a command needs, and return its words."""
-        if command in ROWS and command not in LINES:
+        if command in METADATA_CHANGES and command not in LINES:
             words = prepare_command(self._small, command)[1]
         else:
             self._small.bring_back("filled")
@@ -225,7 +222,11 @@ def test_every_changing_command_opens_only_the_selected_store(two, monkeypatch, 
         assert opened_by(two.run, {"-C": "", "current": "other"}).code == 2
 
 
-@sweep("command", [name for name in ROWS if name in COMMANDS and not name.startswith("bench")], every=10)
+@sweep(
+    "command",
+    [name for name in METADATA_CHANGES if name in COMMANDS and not name.startswith("bench")],
+    every=10,
+)
 def test_a_complete_change_ignores_a_switch_of_the_current_context(two, monkeypatch, command):
     words, create = two.prepare(command), Database.__init__
 
@@ -235,7 +236,7 @@ def test_a_complete_change_ignores_a_switch_of_the_current_context(two, monkeypa
 
     monkeypatch.setattr("tests.unit.cli.conftest.all_changes_kept", nullcontext)  # some have no undo
     monkeypatch.setattr(Database, "__init__", switch_and_create)
-    assert two.run(words, {"current": "meant"}).code in (0, ROWS[command].over)
+    assert two.run(words, {"current": "meant"}).code in (0, CHANGES[command].over)
     assert "other" not in two.changed()
 
 
@@ -347,7 +348,8 @@ class Terminal(io.StringIO):
 
 
 @pytest.mark.parametrize(
-    "command", [name for name in ROWS if name in COMMANDS and "--confirm" in ROWS[name].words]
+    "command",
+    [name for name in METADATA_CHANGES if name in COMMANDS and "--confirm" in METADATA_CHANGES[name].words],
 )
 def test_a_destructive_command_names_its_cluster_and_respects_its_protection(two, command):
     words = two.prepare(command)
@@ -374,7 +376,7 @@ def test_an_empty_selection_allows_reads_of_a_changing_command_but_no_commit(two
 
 
 STREAM_CHANGES = [
-    *(f"{name} {ROWS[name].words}" for name in ROWS if name.startswith("log ") and name != "log bind"),
+    *(CHANGING_LINES[name] for name in METADATA_CHANGES if name.startswith("log ") and name != "log bind"),
     "log read orders --subscriber me", "log delete orders --dry-run",
 ]  # fmt: skip
 STREAM_READS = ["log list", *(f"log {verb} orders" for verb in ("read", "tail", "show", "verify", "lag"))]
@@ -442,8 +444,8 @@ def test_every_changing_command_respects_protection_however_its_cluster_is_selec
 
 @pytest.mark.parametrize(
     "command",
-    [name for name in VALID if name.startswith(("index ", "journal ", "bookie format"))]
-    + sorted(WITHOUT_STORE & SHELL_VALID.keys()),
+    [name for name in CHANGES if name.startswith(("index ", "journal ", "bookie format"))]
+    + sorted(WITHOUT_STORE & SHELL_LINES.keys()),
 )
 def test_the_files_of_a_protected_cluster_are_protected_whatever_is_selected(two, cluster, command):  # noqa: F811
     if command == "index compact":
@@ -451,9 +453,8 @@ def test_the_files_of_a_protected_cluster_are_protected_whatever_is_selected(two
     two.add_context("meant", two.uris["meant"], "--protect")
     two.share_store()
     before = cluster.files()
-    line = SHELL_VALID.get(command) or f"{command} {VALID[command]}"
-    for dry_run in ("",) if command in SHELL_VALID else ("", "--dry-run"):
-        result = two.run(cluster.words(f"{line} {dry_run}"), {"-C": "other"})
+    for dry_run in ("",) if command in SHELL_LINES else ("", "--dry-run"):
+        result = two.run(cluster.words(f"{CHANGING_LINES[command]} {dry_run}"), {"-C": "other"})
         assert (result.code, "context 'meant' protects it" in result.err) == (4, True), result
     assert cluster.files() == before
 

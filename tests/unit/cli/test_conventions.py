@@ -12,7 +12,7 @@ from bkctl.cli import verbs
 from bkctl.cli.app import BkctlGroup, LazyGroup
 from bkctl.cli.options import GlobalOptions
 from bkctl.cli.traits import Traits
-from tests.unit.cli.changing_commands import OTHERS, ROWS
+from tests.commands import CHANGES
 from tests.unit.cli.conftest import Bkctl
 from tests.unit.cli.declared_traits import CHANGING, NODES, TRAITS
 
@@ -125,20 +125,9 @@ def test_every_tail_accepts_follow() -> None:
         assert ["-f", "--follow"] in [option.opts for option in _COMMANDS[name].options]
 
 
-_WITHOUT_DRY_RUN = {
-    "a server runs until it is stopped, so it has no single change to describe": {
-        "autorecovery start", "bookie start", "cluster up", "demo",
-    },
-    "a load generator writes only data of its own, and the measurement is its only result": {
-        "bench bookie", "bench journal", "bench smoke", "bench tail", "bench write",
-    },
-}  # fmt: skip
-
-
 def test_every_changing_command_has_a_dry_run() -> None:
-    assert ROWS.keys() | OTHERS.keys() <= CHANGING
     having = {name for name, node in _COMMANDS.items() if ["--dry-run"] in [o.opts for o in node.options]}
-    assert having == CHANGING.difference(*_WITHOUT_DRY_RUN.values())
+    assert having == {name for name in CHANGING if not CHANGES[name].no_dry_run}
 
 
 @pytest.mark.parametrize(

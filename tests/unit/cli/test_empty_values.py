@@ -16,15 +16,14 @@ from bkctl.client import BlockingBookKeeper, ClientSettings
 from bkctl.errors import BadInputError
 from bkctl.operations import BlockingBookKeeperAdmin
 from bkctl.streams import BlockingLogNamespace
+from tests.commands import CHANGING_LINES
 from tests.support.sweeps import sweep
 from tests.unit.cli.changing_fixtures import cluster
-from tests.unit.cli.changing_inputs import SHELL_VALID, VALID
 from tests.unit.cli.declared_traits import NODES
 
 __all__ = ["cluster"]  # fixtures
 
 COMMANDS = {" ".join(node.path): node for node in NODES if traits_of(node.command).changes}
-LINES = {name: f"{name} {words}" for name, words in VALID.items()} | SHELL_VALID
 NOT_TARGETS = {
     "--reason", "-password", "-b64password", "--delete", "--confirm", "--instanceid", "--columns", "--sort",
     "--filter", "--query",
@@ -71,14 +70,10 @@ def lines_with(value, node, words):
             yield name, [*words, value]
 
 
-def test_every_changing_command_is_covered():
-    assert LINES.keys() == COMMANDS.keys()
-
-
 @sweep("command", COMMANDS, every=8)
 def test_a_change_rejects_an_empty_value_of_every_option_and_argument(cluster, tmp_path, command):
     node, before = COMMANDS[command], cluster.everything()
-    words = cluster.words(LINES[command].replace("{run}", "last"))
+    words = cluster.words(CHANGING_LINES[command].replace("{run}", "last"))
     for value in "", " ":
         lines = list(lines_with(value, node, words))
         if traits_of(node.command).cluster and {"-c", "-conf", "-u"}.isdisjoint(words):

@@ -7,17 +7,18 @@ import pytest
 
 from bkctl.formats import service_uri
 from bkctl.metadata.drivers.sqlite import SqliteTree
+from tests.commands import METADATA_CHANGES
 from tests.support.pulsar_migration import FLAG, TARGET, flag, put
 from tests.support.sweeps import sweep
-from tests.unit.cli.changing_commands import ROWS
 from tests.unit.cli.changing_fixtures import cluster, prepare_command
 from tests.unit.cli.conftest import Bkctl
+from tests.unit.cli.declared_traits import ON_CLUSTER
 from tests.unit.cli.small_cluster import SmallCluster
 
 __all__ = ["cluster"]
 
-# They change only files, or a cluster at another root.
-WITHOUT_THE_STORE = {"cluster init", "bookie config set", "generate systemd"}
+# The example of `cluster init` changes a cluster at another root.
+CHANGING = [name for name in METADATA_CHANGES if name in ON_CLUSTER and name != "cluster init"]
 READING = [
     "ledger list",
     "bookie list",
@@ -39,7 +40,7 @@ def set_flag(uri: str, data: bytes) -> None:
 
 
 @pytest.mark.parametrize("phase", ["COPYING", "COMPLETED"])
-@sweep("command", [command for command in ROWS if command not in WITHOUT_THE_STORE], every=12)
+@sweep("command", CHANGING, every=12)
 def test_every_changing_command_refuses_and_names_the_target(
     cluster: SmallCluster, command: str, phase: str
 ) -> None:

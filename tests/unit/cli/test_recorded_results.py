@@ -9,7 +9,7 @@ from bkctl.operations import BookKeeperAdmin, DecommissionResult, audit
 from bkctl.operations.api import audited_call, base
 from bkctl.operations.api.declaration import unless_raised
 from bkctl.operations.bookies import evacuation
-from tests.unit.cli import changing_commands as states
+from tests.commands import states
 from tests.unit.cli.changing_fixtures import cluster
 
 __all__ = ["cluster"]

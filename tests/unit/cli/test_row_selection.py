@@ -12,109 +12,19 @@ import pytest
 import yaml
 
 from bkctl.cli.commands.pulsar import orphans
+from tests.commands import LISTS
 from tests.support.module_time import step_clock
 from tests.support.sweeps import sweep
-from tests.unit.cli.declared_traits import NODES, TRAITS
+from tests.unit.cli.declared_traits import TRAITS
 from tests.unit.cli.listed_cluster import listed
 
 __all__ = ["listed"]  # fixtures
 
-# A line for each list, and some columns whose values do not change between two runs.
-LISTS = {
-    "ledger list": "ledger_id state length owner ensemble_size",
-    "log list": "stream state segments oldest",
-    "ledger read 101": "entry_id length payload",
-    "ledger list --state closed": "ledger_id length owner",
-    "ledger show 104 101 99 102": "ledger_id state length",
-    "ledger tail 101": "entry_id length payload",
-    "ledger diagnose 101": "ledger_id verdict",
-    "ledger verify 101 102 103 --summary": "ledger_id entries copies",
-    "ledger replicas 101": "bookie_id present",
-    "ledger replicas 101 --heatmap": "bookie_id bucket_entries",
-    "ledger owner 101 102 0": "ledger_id owner stream",
-    "ledger export 101 102 --to {work}/exported.tar": "ledger_id entries",
-    "ledger lac 101": "bookie_id last_entry_id",
-    "log read orders": "dlsn length payload",
-    "log tail orders": "dlsn length payload",
-    "log lag": "stream subscriber lag",
-    "log verify orders": "segment records",
-    "log show orders": "segment ledger_id records",
-    "cluster status": "ledgers open",
-    "cluster df --sort name": "name bookies",
-    # The wait can end before the scan that finds this problem.
-    "cluster wait-healthy --code BOOKIE_LOST --filter code!=LEDGERS_SINGLE_REPLICA": "code subject",
-    "health --filter code~LEDGERS": "code count",
-    "health --codes": "code severity",
-    "top --once": "state",
-    "events --filter kind=ledger_created": "subject kind",
-    "bookie config get bookieId bookiePort journalSyncData -c {work}/b2.conf": "key origin",
-    "bookie config diff -c {work}/b2.conf": "key origin",
-    "bookie config lint -c {work}/b2.conf": "state check",
-    "bookie list": "bookie_id state address",
-    "bookie why-readonly b2 b10": "bookie_id reason",
-    "bookie du -l {work}/ledgers --no-metadata": "ledger_id size_bytes logs",
-    "bookie maintenance list": "bookie_id holder",
-    "bookie ok-to-stop b2 b10": "ledgers blocking",
-    "bookie id -c {work}/b2.conf": "bookie_id address",
-    "bookie files -j {work}/j -l {work}/l": "path type size_bytes",
-    "autorecovery status": "underreplicated auditor",
-    "autorecovery list": "ledger_id reason owner",
-    "autorecovery workers": "worker host",
-    "rack show": "bookie_id rack",
-    "rack check --min-racks 2": "ledger_id state",
-    "gc status": "bookie_id deleted_ledgers",
-    "gc explain -l {work}/ledgers": "log_id name entry_bytes",
-    "gc simulate -l {work}/ledgers": "step logs",
-    "disk list": "bookie_id path",
-    "scrub status": "bookie_id corrupt_entries",
-    "metadata diff {work}/empty.backup {work}/full.backup": "kind change path",
-    "metadata verify": "name problem",
-    "metadata ls /managed-ledgers/public/default/persistent": "name children bytes",
-    "metadata tree /managed-ledgers": "name children bytes",
-    "metadata stats --filter kind!=other --sort kind": "kind",
-    "undo list": "run changes",
-    "undo show last": "kind name",
-    "pulsar topics": "topic ledgers held_by",
-    "pulsar show t": "kind ledger_id entries",
-    "pulsar why t": "held_by name ledgers",
-    "pulsar orphans": "ledger_id topic",
-    "pulsar missing": "ledger_id topic",
-    "bench compare {work}/a.json {work}/b.json": "metric verdict",
-    "doctor conf -c {work}/b2.conf": "area check state",
-    "journal list -j {work}/j": "journal_id name",
-    "journal mark -j {work}/j -l {work}/l": "journal position",
-    "journal dump 1 -j {work}/j": "position entry_id kind",
-    "journal verify -j {work}/j": "path state records",
-    "entrylog live 0 -l {work}/ledgers": "ledger_id bytes",
-    "entrylog list -l {work}/l": "log_id name",
-    "entrylog show 1 -l {work}/l": "ledger_id bytes",
-    "entrylog dump 1 -l {work}/l": "position ledger_id entry_id",
-    "entrylog verify --all -l {work}/l": "path state entries",
-    "index show 9 -l {work}/ledgers --entries 0-": "entry_id position",
-    "index stats -l {work}/ledgers": "directory ledgers",
-    "index verify -l {work}/ledgers --ledger 9": "ledger_id entry_id",
-    "cookie list": "bookie_id layout_version",
-    "cookie diff -c {work}/b2.conf": "field fix",
-    "context list": "name metadata_uri",
-    "explain 2": "code name kind",
-    "debug decode {work}/b2/ledgers/current/VERSION": "kind bytes",
-}
-WITHOUT_ROWS = {  # in this cluster
-    "cluster wait-healthy", "bookie maintenance list", "autorecovery workers", "metadata verify",
-    "pulsar orphans", "index verify",
-}  # fmt: skip
-NEEDS_OXIA = {"metadata check-migration"}
 FORMATS = ("name", "jsonl", "json", "yaml", "csv", "table", "wide")
 
 
 def command_of(line):
     return max((name for name in TRAITS if f"{line} ".startswith(f"{name} ")), key=len)
-
-
-def test_every_list_has_a_line():
-    groups = {" ".join(node.path[:-1]) for node in NODES}
-    lists = {name for name, each in TRAITS.items() if each.rows and not (each.changes or each.one_row)}
-    assert lists - groups - set(map(command_of, LISTS)) == NEEDS_OXIA
 
 
 @dataclass(frozen=True)
@@ -188,11 +98,11 @@ class Listing:
     """Compares the output of a line with the reference."""
 
     def __init__(self, cluster, line):
-        self._cluster, self._line, self._keys = cluster, line, LISTS[line].split()
+        self._cluster, self._line, self._keys = cluster, line, LISTS[line].columns.split()
         full = self._run("-o", "json")
         assert full.out, full
         self._code, self._rows = full.code, json.loads(full.out)["items"]
-        assert self._rows or command_of(line) in WITHOUT_ROWS
+        assert self._rows or LISTS[line].empty
         self._first_key = re.match(r"\w+", self._run("-o", "csv").out)[0]
 
     def _run(self, *words):

@@ -8,7 +8,7 @@ import pytest
 from bkctl.cli.exit_codes import ExitCode
 from bkctl.client.blocking import BlockingBookKeeper
 from bkctl.streams import BlockingLogNamespace, WriterOptions
-from tests.unit.cli.changing_commands import killed_stream_writer
+from tests.commands.states import killed_stream_writer
 from tests.unit.cli.small_cluster import small_cluster
 
 WARNING = "may have more records from 1,0,0 on"
