@@ -153,7 +153,7 @@ def _unquoted(word: str) -> str:
 
 def _words_on_stdin() -> list[str]:
     """Read ledger ids or node paths, without quotes and `#` comments. Raises BadInputError."""
-    from bkctl.cli.id_lists import read_list_lines
+    from bkctl.cli.stdin_lists import read_list_lines
 
     found = []
     for number, line in enumerate(read_list_lines("ledger ids"), 1):

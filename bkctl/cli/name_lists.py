@@ -42,7 +42,7 @@ def _expanding(callback: Callable[..., Any], name: str, metavar: str) -> Callabl
 
 
 def _on_stdin(metavar: str) -> list[str]:
-    from bkctl.cli.id_lists import read_list_lines
+    from bkctl.cli.stdin_lists import read_list_lines
 
     lines = read_list_lines(_NOUNS[metavar], commas=metavar == "BOOKIE")
     return [word for line in lines for word in line.split()]
