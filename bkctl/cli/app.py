@@ -7,6 +7,7 @@ has one, are loaded when the command is named. No command pays for the imports o
 import importlib
 import keyword
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import Any, NamedTuple
 
@@ -20,8 +21,8 @@ from bkctl.cli.option_checks import record_words
 from bkctl.cli.option_groups import expand_option_groups
 from bkctl.cli.options import END_OF_INHERITED, add_shared_options
 from bkctl.cli.summaries import SCRIPT, SUMMARIES
-from bkctl.cli.traits import Function, traits_of
-from bkctl.cli.verbs import equivalents_of, remark_on, resolve_alias, suggest
+from bkctl.cli.traits import Function, Traits, traits_of
+from bkctl.cli.verbs import resolve_alias, suggest
 
 _MODULES = {  # by help panel
     "Clusters": {
@@ -64,6 +65,14 @@ _MODULES = {  # by help panel
     },
 }
 _ABOUT_BOOKIES = ("health", "top", "events", "gc", "scrub", "disk", "rack", "autorecovery", "doctor", "bench")
+# The nouns whose `mistaken_as` is searched for an unknown command in a group. By default, that is only the
+# group's own noun, because importing all commands would triple the time until the error appears.
+_SEARCHED_NOUNS = {
+    "": ("bookie", "cluster"),
+    "bookie": ("bookie", "cluster", "gc"),
+    "cluster": ("cluster", "bookie", "metadata"),
+    "disk": ("disk", "bookie"),
+}
 
 
 class HelpContext(click.Context):
@@ -88,6 +97,7 @@ class BkctlGroup(TyperGroup):
 
     context_class = HelpContext
     path: tuple[str, ...] = ()  # the group's words after `bkctl`
+    traits = Traits()
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         record_words(ctx, args)
@@ -113,13 +123,13 @@ class BkctlGroup(TyperGroup):
             ctx.exit()
         meant = " or ".join(f"'bkctl {line}'" for line in self._suggestions(ctx, name))
         hint = f"; did you mean {meant}?" if meant else ""
-        if remark := remark_on(" ".join((*self.path, name))):
-            hint = f"; {remark}{hint}"
+        if advice := traits_of(self).advice.get(name):
+            hint = f"; {advice}{hint}"
         raise click.UsageError(f"no such command '{ctx.command_path} {name}'{hint}", ctx=ctx)
 
     def _suggestions(self, ctx: click.Context, name: str) -> Sequence[str]:
         """Return whole commands, which may be outside this group, for the unknown command `name`."""
-        if found := equivalents_of(" ".join((*self.path, name))):
+        if found := _find_meant_commands(self.path, name):
             return found
         if self.path in (("cluster",), ("bookie",)) and name in _ABOUT_BOOKIES:
             return [name]
@@ -134,10 +144,24 @@ class BkctlGroup(TyperGroup):
 
 
 class _LazyCommand(NamedTuple):
-    """Builds a command. `read_help` is cheaper, and returns at least the first paragraph of its help."""
+    """A command or group, whose function, `CommandGroup` or Typer application `load` returns."""
 
-    build: Callable[[], click.Command]
-    read_help: Callable[[], str | None]
+    load: Callable[[], Any]
+    cls: type[BkctlCommand] | None = None
+    summary: str | None = None
+
+    def build(self) -> click.Command:
+        declared = self.load()
+        if isinstance(declared, CommandGroup):
+            return declared.click_group()
+        return _build(declared) if isinstance(declared, typer.Typer) else _command_of(declared, self.cls)
+
+    def read_help(self) -> str | None:
+        """Return at least the first paragraph of the help, without building the command."""
+        if self.summary:
+            return self.summary
+        declared = self.load()
+        return declared.summary if isinstance(declared, CommandGroup) else declared.__doc__
 
 
 class LazyGroup(BkctlGroup):
@@ -209,11 +233,15 @@ class CommandGroup:
     """Collects the commands of a group.
 
     `panels` maps the titles of help panels to their commands, in the order of the help. Any other commands
-    are in the panel "Commands", in the order of registration.
+    are in the panel "Commands", in the order of registration. Of the `traits`, only `mistaken_as` and
+    `advice` apply to a group.
     """
 
-    def __init__(self, summary: str, panels: Mapping[str, Sequence[str]] | None = None) -> None:
-        self._summary = summary
+    def __init__(
+        self, summary: str, panels: Mapping[str, Sequence[str]] | None = None, traits: Traits | None = None
+    ) -> None:
+        self.summary = summary
+        self.traits = traits or Traits()
         self._panels = {name: title for title, names in (panels or {}).items() for name in names}
         self._makers: dict[str, _LazyCommand] = {}
 
@@ -221,7 +249,7 @@ class CommandGroup:
         """Register the decorated function as the command `name`, optionally with a class of its own."""
 
         def keep(function: Function) -> Function:
-            self._makers[name] = _LazyCommand(partial(_command_of, function, cls), lambda: function.__doc__)
+            self._makers[name] = _LazyCommand(lambda: function, cls)
             return function
 
         return keep
@@ -233,18 +261,45 @@ class CommandGroup:
         """
         for name in names:
             function = name.replace("-", "_") + "_" * (keyword.iskeyword(name) or name == "list")
-            self._makers[name] = _imported_command(module, function)
+            self._makers[name] = _LazyCommand(partial(_import, module, function))
 
     def group_of(self, module: str, name: str) -> None:
         """Register `module.app` as a subgroup. The module is imported when the subgroup is used."""
-        self._makers[name] = _LazyCommand(partial(_imported_app, module), lambda: _imported_app(module).help)
+        self._makers[name] = _LazyCommand(partial(_import, module))
 
     def add_group(self, name: str, noun: "CommandGroup") -> None:
-        self._makers[name] = _LazyCommand(noun.click_group, lambda: noun._summary)
+        self._makers[name] = _LazyCommand(lambda: noun)
+
+    def list_makers(self) -> dict[str, _LazyCommand]:
+        """Return the commands in the order of the help."""
+        return {name: self._makers[name] for name in (*self._panels, *self._makers)}
 
     def click_group(self) -> LazyGroup:
-        names = dict.fromkeys((*self._panels, *self._makers))
-        return LazyGroup({name: self._makers[name] for name in names}, self._panels, help=self._summary)
+        group = LazyGroup(self.list_makers(), self._panels, help=self.summary)
+        group.traits = self.traits
+        return group
+
+
+def _find_meant_commands(group: tuple[str, ...], name: str) -> list[str]:
+    """Return the commands that are `mistaken_as` the unknown `name` in `group`, shortest path first."""
+    line, makers = " ".join((*group, name)), _root_makers()
+    found = [
+        path
+        for noun in _SEARCHED_NOUNS.get(" ".join(group), group[:1])
+        for path, traits in _read_traits((noun,), makers[noun])
+        if line in traits.mistaken_as
+    ]
+    return [" ".join(path) for path in sorted(found, key=len)]
+
+
+def _read_traits(path: tuple[str, ...], maker: _LazyCommand) -> Iterator[tuple[tuple[str, ...], Traits]]:
+    """Yield the traits of a command, or of a group and everything in it, without building any command."""
+    with suppress(ImportError):  # a command whose dependency is missing must not hide the usage error
+        declared = maker.load()
+        yield path, getattr(declared, "traits", Traits())
+        if isinstance(declared, CommandGroup):
+            for name, each in declared.list_makers().items():
+                yield from _read_traits((*path, name), each)
 
 
 def _command_of(function: Callable[..., Any], cls: type[BkctlCommand] | None = None) -> click.Command:
@@ -262,16 +317,16 @@ def _build(app: typer.Typer) -> click.Command:
     return typer.main.get_command(app)
 
 
-def _imported_command(module: str, function: str) -> _LazyCommand:
-    def load() -> Any:
-        return getattr(importlib.import_module(module), function)
-
-    return _LazyCommand(lambda: _command_of(load()), lambda: load().__doc__)
+def _import(module: str, name: str = "app") -> Any:
+    return getattr(importlib.import_module(module), name)
 
 
-def _imported_app(module: str) -> click.Command:
-    app = importlib.import_module(module).app
-    return app.click_group() if isinstance(app, CommandGroup) else _build(app)
+def _root_makers() -> dict[str, _LazyCommand]:
+    return {
+        name: _LazyCommand(partial(_import, module), summary=SUMMARIES.get(name))
+        for part in _MODULES.values()
+        for name, module in part.items()
+    }
 
 
 def _with_help_page(command: click.Command) -> click.Command:
@@ -304,11 +359,7 @@ def root_command() -> LazyGroup:
         help="Print the version and exit.",
     )
     root = _Root(
-        {
-            name: _LazyCommand(partial(_imported_app, module), partial(SUMMARIES.get, name))
-            for part in _MODULES.values()
-            for name, module in part.items()
-        },
+        _root_makers(),
         {name: panel for panel, part in _MODULES.items() for name in part},
         name="bkctl",
         help="Run, use and administer Apache BookKeeper bookies, ledgers and clusters.\n\n"

@@ -15,6 +15,7 @@ from bkctl.cli.next_steps import next_step
 from bkctl.cli.option_warnings import warn_ambiguous
 from bkctl.cli.options import READ_ONLY_VARIABLE, GlobalOptions
 from bkctl.cli.standard_streams import discard_output
+from bkctl.cli.traits import traits_of
 from bkctl.errors import BkctlError
 from bkctl.filters.quantities import duration_warnings
 from bkctl.runtime.text import one_line
@@ -136,10 +137,12 @@ def _nearest_option(error: click.NoSuchOption) -> str:
 
     if error.ctx is None:
         return ""
+    if advice := traits_of(error.ctx.command).advice.get(error.option_name):
+        return f"; {advice}"
     is_group = isinstance(error.ctx.command, click.Group)  # it hides the global options, but accepts them
     options = [p for p in error.ctx.command.get_params(error.ctx) if isinstance(p, click.Option)]
     names = [name for option in options if is_group or not option.hidden for name in option.opts]
-    return hint_for_option(error.ctx.command_path, error.option_name, names)
+    return hint_for_option(error.option_name, names)
 
 
 def _nearest_choice(error: click.ClickException) -> str:

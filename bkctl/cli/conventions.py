@@ -120,7 +120,7 @@ def _add_checks(command: click.Command, name: str) -> None:
                     raise BadInputError(f"--query needs the complete result; leave out --{endless}")
             prepare_query(options)
         check_options(name, arguments)
-        with warning_of_empty_values(), command_loop(), explain_unreachable(name):
+        with warning_of_empty_values(), command_loop(), explain_unreachable(traits_of(command)):
             return callback(**arguments)
 
     command.callback = invoke

@@ -6,6 +6,7 @@ from collections.abc import Iterator
 import click
 
 from bkctl.cli.exit_codes import ExitCode, exit_code_of
+from bkctl.cli.traits import Traits
 from bkctl.errors import (
     BkctlError,
     BookiesUnreachableError,
@@ -16,25 +17,17 @@ from bkctl.errors import (
 )
 from bkctl.types import LedgerId
 
-# These report the failures of bookies in their output, and raise no error.
-_REPORTING = frozenset((
-    "bookie config reload", "bookie flush", "bookie log-level", "bookie ping", "bookie readonly",
-    "cluster df", "disk list", "gc pause", "gc release", "gc resume", "gc run", "gc status", "ledger lac",
-    "ledger replicas", "scrub pause", "scrub resume", "scrub start", "scrub status", "shell bookieinfo",
-))  # fmt: skip
-_PROBES = ("bookie probe", "shell bookiesanity")  # they concern one bookie, and their callers have deadlines
-
 
 @contextlib.contextmanager
-def explain_unreachable(command: str) -> Iterator[None]:
+def explain_unreachable(traits: Traits) -> Iterator[None]:
     """Report that no bookie is reachable from here, if that is why the command in the block fails."""
     try:
         yield
     except (BookKeeperError, click.exceptions.Exit) as failure:
         if isinstance(failure, BookKeeperError):
-            applies = command not in _PROBES and _is_unexplained_outage(failure)
+            applies = not traits.probe and _is_unexplained_outage(failure)
         else:
-            applies = command in _REPORTING and failure.exit_code in (ExitCode.UNREACHABLE, ExitCode.PARTIAL)
+            applies = traits.calls_bookies and failure.exit_code in (ExitCode.UNREACHABLE, ExitCode.PARTIAL)
         if applies:
             from bkctl.cli.unreachable import explain_failure
 

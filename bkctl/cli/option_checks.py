@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from bkctl.cli.confirm import note
-from bkctl.cli.ignored_options import find_ignored, why_inapplicable
+from bkctl.cli.ignored_options import rules_of, why_inapplicable
 from bkctl.cli.option_warnings import (
     begin_change,
     given_options,
@@ -105,14 +105,16 @@ def _given_values(context: click.Context | None) -> dict[click.Parameter, list[s
 
 
 def _ignored_options(context: click.Context, command: str, traits: Traits) -> dict[str, str]:
-    ignored = dict(find_ignored(command, traits, given_options()))
+    ignored: dict[str, str] = {}
+    given = given_options()
+    for rule in rules_of(context.command):
+        if reason := rule.reason(command, given):
+            ignored |= dict.fromkeys(rule.options, reason)
     for option in sorted(global_options().given):
-        if reason := why_inapplicable(command, traits, option):
+        if reason := why_inapplicable(traits, option):
             ignored[option] = f"on '{command}', which {reason}"
     if "conf" in context.params and not traits.cluster:  # the command's own -c receives the value
         ignored.pop("--conf", None)
-    if command == "context add":  # there, --read-only is another spelling of --protect
-        ignored.pop("--read-only", None)
     if is_dry_run() and not traits.rows:  # the plan has all formats
         ignored.pop("--output", None)
     if "--output" in ignored and global_options().machine_readable_errors:

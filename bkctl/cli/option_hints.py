@@ -25,23 +25,10 @@ _EQUIVALENTS = {
     "-f": ("--watch",),
     "-n": ("--limit",),
 }
-_RANGE = "give a range, as in 'bkctl ledger read 42:10-19'"
-_ADVICE = {
-    "bkctl ledger read": {
-        **dict.fromkeys(("-f", "--follow"), "'bkctl ledger tail' follows a ledger"),
-        **dict.fromkeys(
-            ("-n", "--lines"), "--limit prints the first entries, and 'bkctl ledger tail -n' the last ones"
-        ),
-        **dict.fromkeys(("--from", "--to", "--first", "--last"), _RANGE),
-        "--meta": "'bkctl ledger show' prints the metadata",
-    },
-}
 
 
-def hint_for_option(command_path: str, wrong: str, names: Collection[str]) -> str:
+def hint_for_option(wrong: str, names: Collection[str]) -> str:
     """Return the text to append to "no such option", or "". `names` are the options that the help shows."""
-    if advice := _ADVICE.get(command_path, {}).get(wrong):
-        return f"; {advice}"
     for equivalent in _EQUIVALENTS.get(wrong, ()):
         if equivalent.split()[0] in names:
             return f"; did you mean '{equivalent}'?"

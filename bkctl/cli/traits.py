@@ -1,7 +1,7 @@
 """Declares what a command does, which determines its common options, its help and the suggestions for it."""
 
-from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
+from collections.abc import Callable, Collection, Mapping, Sequence
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
@@ -10,6 +10,33 @@ if TYPE_CHECKING:
     from bkctl.cli.rows.columns import Column
 
 Function = TypeVar("Function", bound=Callable[..., Any])
+
+_ROW_OPTIONS = ("--sort", "--filter", "--limit")
+OUTPUT_OPTIONS = ("--output", "--columns", *_ROW_OPTIONS, "--no-headers", "--query", "--color")
+SELECTION_OPTIONS = ("--context", "--metadata-uri", "--proxy-url", "--read-migrated")
+CLUSTER_OPTIONS = (*SELECTION_OPTIONS, "--conf")
+
+
+class Ignored:
+    """Options that have no effect `beside` any of certain options, or `without` one.
+
+    If the rule names neither, they never have one, and are accepted only for compatibility. Options are named
+    by their long spelling, and arguments by their placeholder.
+    """
+
+    def __init__(self, *options: str, beside: str | tuple[str, ...] = (), without: str = "") -> None:
+        self.options = options
+        self.beside = (beside,) if isinstance(beside, str) else beside
+        self.without = without
+        self.names = {*options, *self.beside, without} - {""}
+
+    def reason(self, command: str, given: Collection[str]) -> str | None:
+        """Return why the options have no effect in combination with those `given`, or None."""
+        if self.beside:
+            return next((f"with {name}" for name in self.beside if name in given), None)
+        if self.without:
+            return None if self.without in given else f"without {self.without}"
+        return f"on '{command}'"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -23,6 +50,12 @@ class Traits:
         changes_if: Returns whether the arguments request a change, if the command can also just read.
         prompts: It may ask for a confirmation.
         busy: A later step is `busy`, so that the first one must already select that event loop.
+        own_loop: It runs an event loop of its own, so that the admin shell starts a process for it.
+        interactive: It needs a terminal of its own, so that `top` cannot run it.
+        checks_health: It checks the cluster's health, after which the admin shell discards its cached result.
+        calls_bookies: It calls several bookies, and reports their failures in its output instead of raising
+            an error. Its BOOKIE, if any, takes precedence over --all.
+        probe: It checks one bookie for a caller with a deadline, so that no diagnosis may follow a failure.
         dry_run: The help of a changing command's --dry-run. None is for servers and load generators, which
             have no single change to describe.
         read_only: Whether --read-only has an effect. By default, it has one if the command `changes`.
@@ -39,12 +72,23 @@ class Traits:
         columns: Returns its columns, which the shell completes for --columns, --sort and --filter. A changing
             command must declare them, because these options are checked before the change.
         plan_columns: Returns the columns of its dry run, if they differ.
+        ignores: The options that cause a warning, because they have no effect in some combination. If that
+            depends on a value or on the cluster, the command calls `option_warnings.warn_ignored` itself. The
+            rules for options that several commands share are in `ignored_options`.
+        also_uses: The global options that have an effect, although the other traits exclude them.
+        mistaken_as: The unknown commands for which it is suggested, such as those of similar tools.
+        advice: What to tell a user who gives it an unknown option, or gives a group an unknown command.
     """
 
     changes: bool = False
     changes_if: Callable[[Mapping[str, Any]], object] = lambda _arguments: True
     prompts: bool = False
     busy: bool = False
+    own_loop: bool = False
+    interactive: bool = False
+    checks_health: bool = False
+    calls_bookies: bool = False
+    probe: bool = False
     dry_run: str | None = "Describe the change without making it."
     read_only: bool | None = None
     recorded: bool = True
@@ -57,6 +101,10 @@ class Traits:
     watch: bool = False
     columns: "Callable[[], Sequence[Column]]" = tuple
     plan_columns: "Callable[[], Sequence[Column]] | None" = None
+    ignores: Sequence[Ignored] = ()
+    also_uses: tuple[str, ...] = ()
+    mistaken_as: tuple[str, ...] = ()
+    advice: Mapping[str, str] = field(default_factory=dict)
 
     def __call__(self, function: Function) -> Function:
         vars(function)["traits"] = self
@@ -70,10 +118,10 @@ class Traits:
     def applies(self, option: str) -> bool:
         """Return whether the global option with the long spelling `option` has an effect on the command."""
         match option:
-            case "--context" | "--metadata-uri" | "--conf" | "--read-migrated":
-                return self.cluster
             case "--proxy-url":
                 return self.cluster or self.proxy
+            case _ if option in CLUSTER_OPTIONS:
+                return self.cluster
             case "--timeout":
                 return self.cluster if self.timeout is None else self.timeout
             case "--yes" | "--no-input":
@@ -82,14 +130,14 @@ class Traits:
                 return self.changes if self.read_only is None else self.read_only
             case "--output" | "--columns" | "--color":
                 return self.rows
-            case "--sort" | "--filter" | "--limit":
+            case _ if option in _ROW_OPTIONS:
                 return self.rows and not self.one_row
         return True
 
 
 def traits_of(command: click.Command) -> Traits:
-    """Return the declared traits of a command, or the defaults."""
-    return getattr(command.callback, "traits", Traits())
+    """Return the declared traits of a command or group, or the defaults."""
+    return getattr(command.callback or command, "traits", Traits())
 
 
 def assert_declared(option: str) -> None:

@@ -24,39 +24,6 @@ _RELATED = {  # not equivalent, so only suggested
     **dict.fromkeys(("delete", "rm", "remove"), ("decommission",)),
     **dict.fromkeys((*_LIST, *_SHOW), ("status", "list", "show")),
 }
-_EQUIVALENTS = {  # the commands that users of similar tools mean
-    ("bookie maintenance",): ("bookie drain", "drain", "maintenance", "cluster maintenance"),
-    ("bookie maintenance stop",): ("bookie undrain",),
-    ("bookie readonly",): ("bookie cordon", "bookie uncordon", "cordon", "uncordon"),
-    ("bookie ok-to-stop", "bookie maintenance start", "cluster bookie stop"): (
-        "bookie stop",
-        "bookie shutdown",
-    ),
-    ("cluster up", "cluster bookie start"): ("cluster start",),
-    ("cluster up", "cluster init"): ("cluster bootstrap", "cluster setup", "bootstrap", "setup"),
-    ("cluster down", "cluster bookie stop"): ("cluster stop",),
-    ("cluster bookie kill",): ("bookie kill", "cluster kill"),
-    ("cluster bookie add",): ("cluster add", "cluster scale"),
-    ("cluster bookie logs",): ("bookie logs", "bookie log", "cluster logs", "cluster log"),
-    ("cluster rolling-restart",): ("bookie restart", "bookie reboot", "cluster restart", "restart"),
-    ("disk offline", "disk online"): ("disk replace", "disk swap"),
-    ("disk offline",): ("disk drain", "disk remove"),
-    ("bookie expand",): ("disk add",),
-    ("gc run",): ("gc start", "gc trigger", "gc compact", "bookie compact"),
-    ("gc pause",): ("gc stop", "gc suspend"),
-    ("scrub start",): ("scrub run", "scrub trigger"),
-    ("scrub pause",): ("scrub stop", "scrub cancel"),
-    ("autorecovery off",): ("autorecovery stop", "autorecovery pause"),
-    ("autorecovery on",): ("autorecovery resume",),
-    ("ledger write",): ("ledger append", "ledger put", "ledger produce", "ledger send"),
-    ("ledger tail",): ("ledger follow", "ledger consume"),
-    ("log write",): ("log append", "log put", "log produce", "log publish", "log send"),
-    ("log tail",): ("log follow", "log consume", "log subscribe"),
-    ("metadata backup",): ("cluster backup",),
-}
-_REMARKS = dict.fromkeys(  # for wishes that no command fulfils
-    ("bookie stop", "bookie shutdown"), "a bookie stops gracefully on Ctrl-C or SIGTERM"
-)
 _READING = (
     *_LIST, *_SHOW, "status", "state", "stat", "stats", "read", "cat", "view", "verify", "check", "count",
     "find", "search", "dump", "print", "tail", "watch", "diff", "test", "report", "replicas", "auditor",
@@ -77,16 +44,6 @@ def aliases_in(group: str, names: Collection[str]) -> dict[str, str]:
     """Return the command among `names` for each alias that `group` accepts."""
     words = [*(word for family in _SYNONYMS for word in family), *_GROUP_ALIASES.get(group, ())]
     return {word: name for word in words if (name := resolve_alias(group, word, names)) != word}
-
-
-def equivalents_of(line: str) -> tuple[str, ...]:
-    """Return the commands that do what the unknown command `line` asks for."""
-    return next((meant for meant, lines in _EQUIVALENTS.items() if line in lines), ())
-
-
-def remark_on(line: str) -> str:
-    """Return how to do without a command what the unknown command `line` asks for, or ""."""
-    return _REMARKS.get(line, "")
 
 
 def suggest(word: str, names: Sequence[str], changing: Collection[str]) -> str | None:

@@ -13,7 +13,7 @@ from bkctl.cli.context import announce_current_context, configure_client_securit
 from bkctl.cli.description import Description, emit_descriptions, fields_of
 from bkctl.cli.options import check_proxy_url, global_options, hide_login
 from bkctl.cli.render import Column, Row, emit
-from bkctl.cli.traits import Traits
+from bkctl.cli.traits import CLUSTER_OPTIONS, Ignored, Traits
 from bkctl.config.contexts import (
     Context,
     Contexts,
@@ -89,8 +89,9 @@ def use_context(name: Name) -> None:
     announce_current_context(name, previous)
 
 
+# Here, --read-only is another spelling of --protect.
 @app.command("add")
-@Traits(changes=True, read_only=False, cluster=False, proxy=True, rows=False)
+@Traits(changes=True, read_only=False, cluster=False, proxy=True, rows=False, also_uses=("--read-only",))
 def add_context(
     name: Name,
     uri: Annotated[str, typer.Argument(metavar="URI", help="Metadata URI of the cluster.")],
@@ -326,7 +327,7 @@ def _setting(text: str) -> tuple[str, str]:
 
 
 @app.command("show")
-@Traits(timeout=False, one_row=True)
+@Traits(timeout=False, one_row=True, ignores=[Ignored(*CLUSTER_OPTIONS, beside="NAME")])
 def show_context(
     name: Annotated[
         str | None, typer.Argument(metavar="NAME", help="Name of the context. Default: the current one.")

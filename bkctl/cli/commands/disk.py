@@ -57,7 +57,7 @@ _COLUMNS = [
 
 
 @app.command("list")
-@Traits(watch=True, columns=lambda: _COLUMNS)
+@Traits(watch=True, columns=lambda: _COLUMNS, calls_bookies=True)
 def list_directories(bookies: Bookies = None) -> None:
     """List the ledger directories of running bookies: `bkctl disk list b1:3181`.
 
@@ -94,7 +94,13 @@ async def _read_directories(store: "MetadataStore", bookie_id: BookieId) -> dict
 
 
 @app.command("offline")
-@Traits(changes=True, prompts=True, one_row=True, columns=lambda: _COLUMNS)
+@Traits(
+    changes=True,
+    prompts=True,
+    one_row=True,
+    columns=lambda: _COLUMNS,
+    mistaken_as=("disk replace", "disk swap", "disk drain", "disk remove"),
+)
 def offline(
     bookie: _Bookie,
     directory: _Directory,
@@ -139,7 +145,7 @@ def offline(
 
 
 @app.command("online")
-@Traits(changes=True, one_row=True, columns=lambda: _COLUMNS)
+@Traits(changes=True, one_row=True, columns=lambda: _COLUMNS, mistaken_as=("disk replace", "disk swap"))
 def online(
     bookie: _Bookie,
     directory: _Directory,

@@ -16,6 +16,7 @@ from bkctl.cli.render import Column, Row, RowWriter
 from bkctl.cli.rows.options import warn_if_held_back
 from bkctl.cli.shared.snapshots import Refresh, poll_snapshots
 from bkctl.cli.standard_input import InputFile
+from bkctl.cli.traits import CLUSTER_OPTIONS, Ignored, Traits
 from bkctl.errors import BadInputError, MetadataStoreError
 from bkctl.filters.quantities import parse_since
 from bkctl.runtime.text import count_of
@@ -42,6 +43,7 @@ _COLUMNS = [
 
 
 @app.command()
+@Traits(ignores=[Ignored("--refresh", without="--follow"), Ignored(*CLUSTER_OPTIONS, beside="--replay")])
 def events(
     follow: Annotated[
         bool, typer.Option("-f", "--follow", help="Keep printing new events until Ctrl-C.")

@@ -28,7 +28,7 @@ _PASS_PAUSE_MS = 600_000  # between scans of all ledgers, which load the metadat
 
 
 @app.command("exporter")
-@Traits(rows=False)
+@Traits(rows=False, own_loop=True)
 def exporter(
     listen: Annotated[
         str,

@@ -63,7 +63,7 @@ _COLUMNS = [
 
 
 @app.command("status")
-@Traits(watch=True, columns=lambda: _COLUMNS)
+@Traits(watch=True, columns=lambda: _COLUMNS, calls_bookies=True)
 def status(bookies: Bookies = None, conf: ConfFile = None) -> None:
     """Show the scrub status of all or some bookies.
 
@@ -77,7 +77,9 @@ def status(bookies: Bookies = None, conf: ConfFile = None) -> None:
 
 
 @app.command("start")
-@Traits(changes=True, columns=lambda: _COLUMNS)
+@Traits(
+    changes=True, columns=lambda: _COLUMNS, calls_bookies=True, mistaken_as=("scrub run", "scrub trigger")
+)
 def start(
     bookies: Bookies = None,
     conf: ConfFile = None,
@@ -138,7 +140,9 @@ def start(
 
 
 @app.command("pause")
-@Traits(changes=True, columns=lambda: _COLUMNS)
+@Traits(
+    changes=True, columns=lambda: _COLUMNS, calls_bookies=True, mistaken_as=("scrub stop", "scrub cancel")
+)
 def pause(bookies: Bookies = None, conf: ConfFile = None, all_bookies: AllBookies = False) -> None:
     """Pause scrubbing until `scrub resume` or `scrub start`, also across restarts.
 
@@ -155,7 +159,7 @@ def pause(bookies: Bookies = None, conf: ConfFile = None, all_bookies: AllBookie
 
 
 @app.command("resume")
-@Traits(changes=True, columns=lambda: _COLUMNS)
+@Traits(changes=True, columns=lambda: _COLUMNS, calls_bookies=True)
 def resume(bookies: Bookies = None, conf: ConfFile = None, all_bookies: AllBookies = False) -> None:
     """Resume scrubbing where `scrub pause` stopped it.
 

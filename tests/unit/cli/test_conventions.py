@@ -2,16 +2,16 @@
 
 import json
 import re
+import sys
 from functools import cache
 from pathlib import Path
 
 import click
 import pytest
 
-from bkctl.cli import verbs
 from bkctl.cli.app import BkctlGroup, LazyGroup
 from bkctl.cli.options import GlobalOptions
-from bkctl.cli.traits import Traits
+from bkctl.cli.traits import Traits, traits_of
 from tests.commands import CHANGES
 from tests.unit.cli.conftest import Bkctl
 from tests.unit.cli.declared_traits import CHANGING, NODES, TRAITS
@@ -91,6 +91,7 @@ def test_a_reading_verb_never_leads_to_a_changing_command(monkeypatch: pytest.Mo
     [
         ("bookie status", "bookie show"),
         ("bookie drain", "bookie maintenance"),
+        ("cluster start", "cluster up' or 'bkctl cluster bookie start"),
         ("bookie restart", "cluster rolling-restart"),
         ("cluster health", "health"),
         ("gc start", "gc run"),
@@ -105,11 +106,18 @@ def test_a_related_verb_is_suggested(bkctl: Bkctl, line: str, meant: str) -> Non
     assert f"did you mean 'bkctl {meant}'?" in bkctl(*line.split()).err
 
 
-def test_every_equivalent_exists_and_is_suggested(bkctl: Bkctl) -> None:
-    for meant, lines in verbs._EQUIVALENTS.items():
-        assert all(any(f"{name} ".startswith(f"{each} ") for name in _COMMANDS) for each in meant)
-        for line in lines:
-            assert f"did you mean 'bkctl {meant[0]}'" in bkctl(*line.split()).err
+def test_a_command_is_suggested_for_each_name_that_it_is_mistaken_as(bkctl: Bkctl) -> None:
+    """A name below another noun also needs an entry in `app._SEARCHED_NOUNS`."""
+    for name, node in _NODES.items():
+        for line in traits_of(node.command).mistaken_as:
+            assert f"'bkctl {name}'" in bkctl(*line.split()).err.partition("did you mean")[2], line
+
+
+def test_a_suggestion_skips_a_command_that_cannot_be_imported(
+    bkctl: Bkctl, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setitem(sys.modules, "bkctl.cli.commands.bookie.du", None)
+    assert "did you mean 'bkctl bookie expand'?" in bkctl("disk", "add").err
 
 
 def test_lists_and_health_take_the_options_for_lists() -> None:

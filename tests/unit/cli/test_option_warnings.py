@@ -8,11 +8,11 @@ import sys
 import click
 import pytest
 
-from bkctl.cli.ignored_options import OUTPUT, RULES
+from bkctl.cli.ignored_options import rules_of
 from bkctl.cli.option_checks import check_options, record_words
 from bkctl.cli.option_warnings import name_of
 from bkctl.cli.options import INHERITED, SHARED_OPTIONS, GlobalOptions
-from bkctl.cli.traits import traits_of
+from bkctl.cli.traits import OUTPUT_OPTIONS, traits_of
 from bkctl.types import MetadataState
 from tests.unit.cli.declared_traits import NODES
 from tests.unit.cli.results import items
@@ -51,7 +51,7 @@ def test_a_global_option_is_in_the_help_or_causes_a_warning(warnings_of):
         effective = {
             "--no-input",
             "--yes" if traits.changes else "--read-only",
-            *(OUTPUT if traits.rows else ()),
+            *(OUTPUT_OPTIONS if traits.rows else ()),
         }
         for option in accepted.intersection(map(name_of, SHARED_OPTIONS)) - shown - effective:
             if f"warning: {option} has no effect" not in warnings_of(name, option):
@@ -89,16 +89,16 @@ def test_a_command_reads_each_of_its_own_options_or_warns(warnings_of):
     assert silent == {"ledger tail --follow", "gc accept-store --conf"}
 
 
-@pytest.mark.parametrize("rule", RULES, ids=lambda rule: f"{rule.commands[0]} {rule.options[0]}")
-def test_an_option_warns_only_in_the_combination_that_ignores_it(warnings_of, rule):
-    for name in rule.commands:
-        known = {name_of(each) for each in _COMMANDS[name].params if each.opts}
-        assert {*rule.options, *rule.beside, *rule.without} - {"--query", "--no-headers"} <= known
+@pytest.mark.parametrize("name", [name for name, command in _COMMANDS.items() if rules_of(command)])
+def test_an_option_warns_only_in_the_combination_that_ignores_it(warnings_of, name):
+    known = {name_of(each) for each in _COMMANDS[name].params if each.opts}
+    for rule in rules_of(_COMMANDS[name]):
+        assert rule.names - {"--query", "--no-headers"} <= known
         for option in rule.options:
             warning = f"warning: {option} has no effect"
             assert warning in warnings_of(name, option, *rule.beside[:1])
             if rule.beside or rule.without:
-                assert warning not in warnings_of(name, option, *rule.without[:1])
+                assert warning not in warnings_of(name, option, *filter(None, [rule.without]))
 
 
 def test_every_change_warns_that_row_options_do_not_limit_it(warnings_of):

@@ -135,7 +135,7 @@ async def _start(settings: "BookieSettings") -> None:
 
 
 @app.command("on")
-@Traits(changes=True, one_row=True, columns=lambda: _STATUS_COLUMNS)
+@Traits(changes=True, one_row=True, columns=lambda: _STATUS_COLUMNS, mistaken_as=("autorecovery resume",))
 def on() -> None:
     """Enable re-replication.
 
@@ -149,7 +149,12 @@ def on() -> None:
 
 
 @app.command("off")
-@Traits(changes=True, one_row=True, columns=lambda: _STATUS_COLUMNS)
+@Traits(
+    changes=True,
+    one_row=True,
+    columns=lambda: _STATUS_COLUMNS,
+    mistaken_as=("autorecovery stop", "autorecovery pause"),
+)
 def off() -> None:
     """Disable re-replication until it is enabled again.
 

@@ -12,10 +12,10 @@ from bkctl.cli.commands.bench.rows import columns, emit_result
 from bkctl.cli.context import metadata_uri
 from bkctl.cli.event_loop import run
 from bkctl.cli.operation_events import show_events
-from bkctl.cli.traits import Traits
+from bkctl.cli.traits import Ignored, Traits
 
 
-@Traits(one_row=True)
+@Traits(one_row=True, ignores=[Ignored("--batch", beside="--random")])
 def read(
     ledger: LedgerArgument,
     entries: Annotated[

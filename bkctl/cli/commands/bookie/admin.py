@@ -65,7 +65,11 @@ _MODE_COLUMNS = [
 
 
 @Traits(
-    changes=True, columns=lambda: _MODE_COLUMNS, changes_if=lambda arguments: arguments["mode"] != Mode.STATUS
+    changes=True,
+    columns=lambda: _MODE_COLUMNS,
+    changes_if=lambda arguments: arguments["mode"] != Mode.STATUS,
+    calls_bookies=True,
+    mistaken_as=("bookie cordon", "bookie uncordon", "cordon", "uncordon"),
 )
 def readonly(
     mode: Annotated[
@@ -110,7 +114,7 @@ def readonly(
         raise RefusedError(f"still read-only, for other reasons: {', '.join(held)}")
 
 
-@Traits(changes=True, columns=lambda: _FLUSH_COLUMNS)
+@Traits(changes=True, columns=lambda: _FLUSH_COLUMNS, calls_bookies=True)
 def flush(bookies: Bookies = None, conf: ConfFile = None, all_bookies: AllBookies = False) -> None:
     """Flush bookies' memory to their entry logs and indexes: `bkctl bookie flush b1:3181`.
 
@@ -126,7 +130,7 @@ def flush(bookies: Bookies = None, conf: ConfFile = None, all_bookies: AllBookie
     answers.finish()
 
 
-@Traits(changes=True, columns=lambda: _LEVEL_COLUMNS)
+@Traits(changes=True, columns=lambda: _LEVEL_COLUMNS, calls_bookies=True)
 def log_level(
     level: Annotated[Level, typer.Argument(help="The lowest level of messages to log.")],
     bookies: Bookies = None,

@@ -48,6 +48,7 @@ app = CommandGroup(
         "Maintain": ("maintenance", "ok-to-stop", "readonly", "decommission", "recover", "expand"),
         "Rarely needed": ("log-level", "flush", "id", "files", "init", "layout", "format"),
     },
+    Traits(advice=dict.fromkeys(("stop", "shutdown"), "a bookie stops gracefully on Ctrl-C or SIGTERM")),
 )
 app.commands_of("bkctl.cli.commands.bookie.files", "files")
 app.commands_of("bkctl.cli.commands.bookie.du", "du")

@@ -20,7 +20,7 @@ from bkctl.cli.options import global_options
 from bkctl.cli.render import Column, Row, emit
 from bkctl.cli.shared.admin_calls import collect_rows
 from bkctl.cli.shared.bookie_options import ConfFile
-from bkctl.cli.traits import Traits
+from bkctl.cli.traits import SELECTION_OPTIONS, Ignored, Traits
 from bkctl.config import file as config_file
 from bkctl.config import upstream_keys
 from bkctl.config.bookie import SECRETS, SETTINGS, BookieSettings, load_bookie_settings, settings_as_text
@@ -73,6 +73,7 @@ _CHANGE_COLUMNS = [Column("key"), _ValueColumn("before"), _ValueColumn("value")]
 
 
 @app.command("get")
+@Traits(ignores=[Ignored(*SELECTION_OPTIONS, without="--bookie")])
 def get(
     keys: Annotated[list[str] | None, typer.Argument(metavar="[KEY]...", help="Default: all.")] = None,
     conf: ConfFile = None,

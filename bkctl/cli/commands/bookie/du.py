@@ -12,7 +12,7 @@ from bkctl.cli.progress import progress
 from bkctl.cli.render import Column, Row, emit
 from bkctl.cli.shared.bookie_options import StorageOptions
 from bkctl.cli.shared.known_ledgers import DELETED, UNKNOWN, KnownLedger, known_ledgers
-from bkctl.cli.traits import Traits
+from bkctl.cli.traits import SELECTION_OPTIONS, Ignored, Traits
 from bkctl.errors import BadInputError
 from bkctl.pulsar.topic_names import namespace
 from bkctl.runtime.text import format_bytes, format_percent
@@ -73,7 +73,7 @@ _LOG_COLUMNS = [
 ]
 
 
-@Traits(watch=True)
+@Traits(watch=True, ignores=[Ignored(*SELECTION_OPTIONS, beside="--no-metadata")])
 def du(
     local: StorageOptions,
     by: Annotated[By, typer.Option("--by", help="How to group the rows.")] = By.LEDGER,

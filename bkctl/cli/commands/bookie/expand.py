@@ -26,6 +26,7 @@ EXPANSION_COLUMNS = [
     dry_run="Only show what would be done.",
     one_row=True,
     columns=lambda: EXPANSION_COLUMNS,
+    mistaken_as=("disk add",),
 )
 def expand(local: BookieOptions) -> None:
     """Add directories to a stopped, empty bookie: `bkctl bookie expand -c FILE --dry-run`.

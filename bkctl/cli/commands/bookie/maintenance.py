@@ -23,7 +23,10 @@ from bkctl.runtime.timestamps import iso_time
 if TYPE_CHECKING:
     from bkctl.formats.maintenance import Reservation
 
-app = CommandGroup("Reserve bookies for a planned stop, so that they are not re-replicated.")
+app = CommandGroup(
+    "Reserve bookies for a planned stop, so that they are not re-replicated.",
+    traits=Traits(mistaken_as=("bookie drain", "drain", "maintenance", "cluster maintenance")),
+)
 
 _COLUMNS = [
     Column("bookie_id"),
@@ -37,7 +40,7 @@ _COLUMNS = [
 
 
 @app.command("start")
-@Traits(changes=True, columns=lambda: _COLUMNS)
+@Traits(changes=True, columns=lambda: _COLUMNS, mistaken_as=("bookie stop", "bookie shutdown"))
 def start(
     bookies: Annotated[
         list[str], typer.Argument(metavar="BOOKIE...", help="The bookies that will be down at the same time.")
@@ -104,7 +107,7 @@ def start(
 
 
 @app.command("stop")
-@Traits(changes=True, columns=lambda: _COLUMNS)
+@Traits(changes=True, columns=lambda: _COLUMNS, mistaken_as=("bookie undrain",))
 def stop(
     bookies: Annotated[
         list[str] | None, typer.Argument(metavar="[BOOKIE]...", help="The bookies that are back in service.")

@@ -14,6 +14,7 @@ from bkctl.cli.render import Column, RowWriter, emit, screen_limit
 from bkctl.cli.rows.options import warn_unused
 from bkctl.cli.run_admin import run_admin
 from bkctl.cli.shared.symbols import status_symbol
+from bkctl.cli.traits import Traits
 from bkctl.operations.bookies.common import parse_bookie_ids
 from bkctl.runtime.connection_errors import describe_unresponsive
 from bkctl.runtime.text import count_of
@@ -72,6 +73,7 @@ _LEDGER_COLUMNS = [
 ]
 
 
+@Traits(mistaken_as=("bookie stop", "bookie shutdown"))
 def ok_to_stop(
     bookies: Annotated[
         list[str], typer.Argument(metavar="BOOKIE...", help="The bookies that would stop at the same time.")

@@ -39,7 +39,11 @@ _COLUMNS = [
 
 
 @Traits(
-    changes=True, recorded=False, columns=lambda: _COLUMNS, changes_if=lambda arguments: arguments["write"]
+    changes=True,
+    recorded=False,
+    columns=lambda: _COLUMNS,
+    changes_if=lambda arguments: arguments["write"],
+    calls_bookies=True,
 )
 def ping(
     bookies: Bookies = None,

@@ -57,6 +57,7 @@ _EXIT_CODES = {
     one_row=True,
     columns=lambda: _COLUMNS,
     changes_if=lambda arguments: arguments["write"],
+    probe=True,
 )
 def probe(
     bookie: Annotated[

@@ -26,7 +26,7 @@ from bkctl.cli.shared.replica_moves import (
     describe_fencing,
     live_row_writer,
 )
-from bkctl.cli.traits import Traits
+from bkctl.cli.traits import Ignored, Traits
 from bkctl.filters.quantities import parse_duration_s
 from bkctl.operations.bookies.common import parse_bookie_ids, registered_bookies
 from bkctl.runtime.text import count_of, format_bytes
@@ -55,6 +55,7 @@ PLAN_COLUMNS = [
     dry_run="Show what would change, and change nothing.",
     columns=lambda: MOVE_RESULT_COLUMNS,
     plan_columns=lambda: PLAN_COLUMNS,
+    ignores=[Ignored("--grace", beside="--skip-open")],
 )
 def recover(
     bookies: Annotated[

@@ -25,7 +25,7 @@ _STATES = {"applied": APPLIED, "needs_restart": NEEDS_RESTART, "overridden": OVE
 _COLUMNS = [Column("bookie_id"), *map(Column, _STATES), Column("file", wide=True), Column("error")]
 
 
-@Traits(changes=True, columns=lambda: _COLUMNS)
+@Traits(changes=True, columns=lambda: _COLUMNS, calls_bookies=True)
 def reload(
     bookies: Bookies = None,
     conf: ConfFile = None,

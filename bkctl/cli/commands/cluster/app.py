@@ -17,7 +17,7 @@ from bkctl.cli.options import global_options, is_dry_run
 from bkctl.cli.render import Column, emit
 from bkctl.cli.rows.options import has_row_options
 from bkctl.cli.shared.cluster_identity import identity_row
-from bkctl.cli.traits import Traits
+from bkctl.cli.traits import CLUSTER_OPTIONS, Ignored, Traits
 from bkctl.config.contexts import Context, read_contexts
 from bkctl.errors import RefusedError
 
@@ -34,7 +34,16 @@ def _up_columns() -> list[Column]:
 
 
 @app.command("up")
-@Traits(changes=True, dry_run=None, cluster=False, timeout=True, endless=True, columns=_up_columns)
+@Traits(
+    changes=True,
+    dry_run=None,
+    cluster=False,
+    timeout=True,
+    endless=True,
+    columns=_up_columns,
+    also_uses=("--context",),
+    mistaken_as=("cluster start", "cluster bootstrap", "cluster setup", "bootstrap", "setup"),
+)
 def up(
     bookies: Annotated[
         int | None,
@@ -99,7 +108,15 @@ def up(
 
 
 @app.command("down")
-@Traits(changes=True, recorded=False, timeout=False, one_row=True, columns=lambda: _DOWN_COLUMNS)
+@Traits(
+    changes=True,
+    recorded=False,
+    timeout=False,
+    one_row=True,
+    columns=lambda: _DOWN_COLUMNS,
+    ignores=[Ignored(*CLUSTER_OPTIONS, beside="--dir")],
+    mistaken_as=("cluster stop",),
+)
 def down(
     directory: Annotated[
         Path | None,
@@ -168,7 +185,13 @@ app.commands_of("bkctl.cli.commands.metadata.removal", "nuke")
 
 
 @app.command("init")
-@Traits(changes=True, recorded=False, one_row=True, columns=lambda: _INIT_COLUMNS)
+@Traits(
+    changes=True,
+    recorded=False,
+    one_row=True,
+    columns=lambda: _INIT_COLUMNS,
+    mistaken_as=("cluster bootstrap", "cluster setup", "bootstrap", "setup"),
+)
 def init() -> None:
     """Create the cluster's metadata. An existing cluster is not changed.
 

@@ -31,7 +31,9 @@ Bookies = Annotated[list[str], typer.Argument(metavar="BOOKIE...", help=f"Each b
 
 
 @app.command("stop")
-@Traits(changes=True, columns=lambda: _COLUMNS)
+@Traits(
+    changes=True, columns=lambda: _COLUMNS, mistaken_as=("bookie stop", "bookie shutdown", "cluster stop")
+)
 def stop(bookies: Bookies) -> None:
     """Shut down bookies of a local cluster: `bkctl cluster bookie stop 2`.
 
@@ -42,7 +44,7 @@ def stop(bookies: Bookies) -> None:
 
 
 @app.command("kill")
-@Traits(changes=True, columns=lambda: _COLUMNS)
+@Traits(changes=True, columns=lambda: _COLUMNS, mistaken_as=("bookie kill", "cluster kill"))
 def kill(bookies: Bookies) -> None:
     """Crash bookies of a local cluster with SIGKILL: `bkctl cluster bookie kill 2`.
 
@@ -53,7 +55,7 @@ def kill(bookies: Bookies) -> None:
 
 
 @app.command("start")
-@Traits(changes=True, columns=lambda: _COLUMNS)
+@Traits(changes=True, columns=lambda: _COLUMNS, mistaken_as=("cluster start",))
 def start(bookies: Bookies) -> None:
     """Start stopped bookies of a local cluster: `bkctl cluster bookie start 2`.
 
@@ -63,7 +65,7 @@ def start(bookies: Bookies) -> None:
 
 
 @app.command("add")
-@Traits(changes=True, columns=lambda: _COLUMNS)
+@Traits(changes=True, columns=lambda: _COLUMNS, mistaken_as=("cluster add", "cluster scale"))
 def add() -> None:
     """Add an empty bookie to a local cluster: `bkctl cluster bookie add`.
 
@@ -81,7 +83,7 @@ def add() -> None:
 
 
 @app.command("logs")
-@Traits(rows=False)
+@Traits(rows=False, mistaken_as=("bookie logs", "bookie log", "cluster logs", "cluster log"))
 def logs(
     bookie: Annotated[str, typer.Argument(metavar="BOOKIE", help=f"The bookie's {_NAMING}.")],
     follow: Annotated[

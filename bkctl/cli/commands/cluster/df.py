@@ -93,7 +93,7 @@ def _columns(*, with_rates: bool) -> list[Column]:
     ]
 
 
-@Traits(watch=True)
+@Traits(watch=True, calls_bookies=True)
 def df(
     by: Annotated[By, typer.Option("--by", help="How to group the rows.")] = By.BOOKIE,
     since: Annotated[

@@ -43,6 +43,7 @@ _COLUMNS = [
     dry_run="Show the order, the commands and the checks; change nothing.",
     columns=lambda: _COLUMNS,
     plan_columns=lambda: _PLAN_COLUMNS,
+    mistaken_as=("bookie restart", "bookie reboot", "cluster restart", "restart"),
 )
 def rolling_restart(
     command: Annotated[

@@ -14,6 +14,7 @@ from bkctl.cli.options import global_options
 from bkctl.cli.render import Column, Row, RowWriter, colored, emit, is_for_people, screen_limit, use_color
 from bkctl.cli.rows.options import warn_if_held_back
 from bkctl.cli.shared.snapshots import Refresh, poll_snapshots, take_snapshot
+from bkctl.cli.traits import Traits
 from bkctl.errors import MetadataUnreachableError
 from bkctl.runtime.text import format_bytes, one_line
 
@@ -61,6 +62,7 @@ _COLUMNS = [
 ]
 
 
+@Traits(checks_health=True)
 def status(
     watch: Annotated[bool, typer.Option("-w", "--watch", help="Refresh the screen until Ctrl-C.")] = False,
     refresh: Refresh = 2.0,

@@ -16,6 +16,7 @@ from bkctl.cli.options import global_options
 from bkctl.cli.render import Column, Row, RowWriter
 from bkctl.cli.shared.health_report import note_unchecked_bookies, stopped_bookies
 from bkctl.cli.shared.snapshots import Refresh, poll_snapshots
+from bkctl.cli.traits import Ignored, Traits
 from bkctl.errors import MetadataLostError, MetadataUnreachableError, NotFoundError
 from bkctl.runtime.text import count_of
 from bkctl.runtime.timestamps import iso_time, now_ms
@@ -52,6 +53,7 @@ _COLUMNS = [
 ]
 
 
+@Traits(checks_health=True, ignores=[Ignored("--allow-warnings", beside="--code")])
 def wait_healthy(
     code: Annotated[
         list[str] | None,

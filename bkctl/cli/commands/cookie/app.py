@@ -16,7 +16,7 @@ from bkctl.cli.render import Column, Row, emit
 from bkctl.cli.rows.options import warn_unused
 from bkctl.cli.shared.bookie_options import BookieOptions
 from bkctl.cli.shared.cookie_lookup import fetch_cookie
-from bkctl.cli.traits import Traits
+from bkctl.cli.traits import CLUSTER_OPTIONS, Ignored, Traits
 from bkctl.errors import BadInputError, CorruptDataError, NotFoundError
 from bkctl.types import Versioned
 
@@ -85,7 +85,7 @@ def list_cookies() -> None:
 
 
 @app.command("show")
-@Traits(one_row=True)
+@Traits(one_row=True, ignores=[Ignored(*CLUSTER_OPTIONS, beside="--dir")])
 def show(
     bookie: Annotated[
         str | None, typer.Argument(metavar="BOOKIE", help="Bookie id: its cookie in the metadata store.")

@@ -35,6 +35,7 @@ _COLUMNS = [Column("act"), Column("state"), Column("seconds"), Column("detail")]
     timeout=True,
     endless=True,
     columns=lambda: _COLUMNS,
+    interactive=True,
 )
 def demo(
     keep: Annotated[

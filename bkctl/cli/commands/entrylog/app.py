@@ -35,7 +35,7 @@ from bkctl.cli.shared.offline_files import (
     raise_corruption,
     verify_files,
 )
-from bkctl.cli.traits import Traits
+from bkctl.cli.traits import Ignored, Traits
 from bkctl.errors import BadInputError, CorruptDataError, NotFoundError
 from bkctl.operations.ledgers.framing import Framing
 from bkctl.runtime.text import count_of, format_bytes
@@ -327,7 +327,7 @@ def _verify_row(path: Path, known: "KnownDigests", progress: Callable[[int, int]
 
 
 @app.command("extract")
-@Traits(cluster=False, rows=False)
+@Traits(cluster=False, rows=False, ignores=[Ignored("--digest", "--password-file", beside="--whole")])
 def extract(
     log: LogArgument,
     ledger: Annotated[

@@ -85,7 +85,7 @@ def _pause_columns() -> list[Column]:
     return _DELETION_COLUMNS if context is not None and context.params.get("deletions") else _COLUMNS
 
 
-@Traits(watch=True, columns=lambda: _STATUS_COLUMNS)
+@Traits(watch=True, columns=lambda: _STATUS_COLUMNS, calls_bookies=True)
 def status(bookies: Bookies = None, conf: ConfFile = None) -> None:
     """Show the garbage collection status of all or some bookies.
 
@@ -103,7 +103,12 @@ def status(bookies: Bookies = None, conf: ConfFile = None) -> None:
     answers.finish()
 
 
-@Traits(changes=True, columns=lambda: _RUN_COLUMNS)
+@Traits(
+    changes=True,
+    columns=lambda: _RUN_COLUMNS,
+    calls_bookies=True,
+    mistaken_as=("gc start", "gc trigger", "gc compact", "bookie compact"),
+)
 def run(
     bookies: Bookies = None,
     conf: ConfFile = None,
@@ -163,7 +168,7 @@ def run(
         raise typer.Exit(ExitCode.PARTIAL)
 
 
-@Traits(changes=True, columns=_pause_columns)
+@Traits(changes=True, columns=_pause_columns, calls_bookies=True, mistaken_as=("gc stop", "gc suspend"))
 def pause(
     bookies: Bookies = None,
     conf: ConfFile = None,
@@ -192,7 +197,7 @@ def pause(
         _change(bookies, conf, all_bookies, minor, major, paused=True)
 
 
-@Traits(changes=True, columns=_pause_columns)
+@Traits(changes=True, columns=_pause_columns, calls_bookies=True)
 def resume(
     bookies: Bookies = None,
     conf: ConfFile = None,

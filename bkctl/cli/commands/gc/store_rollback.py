@@ -81,7 +81,11 @@ def accept_store(
 
 
 @Traits(
-    changes=True, prompts=True, dry_run="Only list the retained ledgers.", columns=lambda: _RELEASE_COLUMNS
+    changes=True,
+    prompts=True,
+    dry_run="Only list the retained ledgers.",
+    columns=lambda: _RELEASE_COLUMNS,
+    calls_bookies=True,
 )
 def release(
     bookies: Bookies = None,

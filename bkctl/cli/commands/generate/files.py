@@ -10,7 +10,7 @@ import typer
 
 from bkctl.cli.confirm import confirm_change, note, preview
 from bkctl.cli.render import Column, emit
-from bkctl.cli.traits import Traits
+from bkctl.cli.traits import OUTPUT_OPTIONS, Ignored, Traits
 from bkctl.errors import BadInputError
 from bkctl.operations.files import require_creatable_directory
 
@@ -26,6 +26,7 @@ GENERATOR = Traits(
     read_only=False,
     cluster=False,
     columns=lambda: _COLUMNS,
+    ignores=[Ignored(*OUTPUT_OPTIONS, without="--to")],
 )
 
 File = Annotated[

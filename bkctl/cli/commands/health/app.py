@@ -22,7 +22,7 @@ from bkctl.cli.shared.health_report import (
     stopped_bookies,
     unreachable_problem,
 )
-from bkctl.cli.traits import Traits
+from bkctl.cli.traits import CLUSTER_OPTIONS, Ignored, Traits
 from bkctl.errors import (
     BadInputError,
     BkctlError,
@@ -55,6 +55,7 @@ def _subjects_text(subjects: list[str]) -> str:
     return first_of(subjects, screen_limit(_SUBJECTS_SHOWN)) or "-"
 
 
+_CHECK_OPTIONS = ("--detail", "--format", "--mute", "--unmute", "--no-ledgers")
 _COLUMNS = [
     Column("code"),
     Column("severity", words=("info", "warning", "error")),
@@ -70,7 +71,16 @@ _CODE_COLUMNS = [Column("code"), Column("severity"), Column("meaning"), Column("
 
 
 @app.command()
-@Traits(watch=True, columns=lambda: _COLUMNS)
+@Traits(
+    watch=True,
+    columns=lambda: _COLUMNS,
+    checks_health=True,
+    ignores=[
+        Ignored(*_CHECK_OPTIONS, *CLUSTER_OPTIONS, beside=("--codes", "--explain")),
+        Ignored("--codes", beside="--explain"),
+        Ignored("--detail", beside="--format"),
+    ],
+)
 def health(
     detail: Annotated[
         bool, typer.Option("--detail", help="Print one row for each bookie or worker, not for each code.")

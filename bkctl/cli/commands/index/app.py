@@ -17,7 +17,7 @@ from bkctl.cli.progress import counting_progress
 from bkctl.cli.render import Column, Row, emit
 from bkctl.cli.shared.bookie_options import LocalBookie, StorageOptions
 from bkctl.cli.shared.offline_files import LedgerOption
-from bkctl.cli.traits import Traits
+from bkctl.cli.traits import Ignored, Traits
 from bkctl.errors import BadInputError, CorruptDataError, NotFoundError
 from bkctl.runtime.text import count_of, format_bytes
 
@@ -70,7 +70,7 @@ _FINDING_COLUMNS = [
 
 
 @app.command("show")
-@Traits(cluster=False)
+@Traits(cluster=False, ignores=[Ignored("--master-key", beside="--entries")])
 def show(
     ledger: LedgerArgument,
     local: StorageOptions,

@@ -9,6 +9,7 @@ from bkctl.cli.context import metadata_uri
 from bkctl.cli.event_loop import run
 from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.render import Column, Row, emit
+from bkctl.cli.traits import Traits
 from bkctl.errors import BkctlError, NoSuchLedgerError
 from bkctl.types import BookieId, LedgerId
 
@@ -17,6 +18,7 @@ if TYPE_CHECKING:
     from bkctl.formats.entry import Digester
 
 
+@Traits(calls_bookies=True)
 def lac(ledger: LedgerArgument, password_file: PasswordFile = None) -> None:
     """Show the last add confirmed (LAC) on each bookie of a ledger.
 

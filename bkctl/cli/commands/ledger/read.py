@@ -24,7 +24,7 @@ from bkctl.cli.context import metadata_uri
 from bkctl.cli.event_loop import run
 from bkctl.cli.next_steps import suggest_diagnosis
 from bkctl.cli.rows.options import warn_if_held_back
-from bkctl.cli.traits import Traits
+from bkctl.cli.traits import Ignored, Traits
 from bkctl.errors import (
     BadInputError,
     BookieHandleNotAvailableError,
@@ -57,7 +57,18 @@ Decode = Annotated[
     typer.Option("--decode", metavar="pulsar", help="Show the messages of Apache Pulsar in the entries."),
 ]
 
+_RANGE = "give a range, as in 'bkctl ledger read 42:10-19'"
+_READ_ADVICE = {
+    **dict.fromkeys(("-f", "--follow"), "'bkctl ledger tail' follows a ledger"),
+    **dict.fromkeys(
+        ("-n", "--lines"), "--limit prints the first entries, and 'bkctl ledger tail -n' the last ones"
+    ),
+    **dict.fromkeys(("--from", "--to", "--first", "--last"), _RANGE),
+    "--meta": "'bkctl ledger show' prints the metadata",
+}
 
+
+@Traits(advice=_READ_ADVICE)
 def read(
     ledger: RangeArgument,
     raw: Raw = False,
@@ -94,7 +105,9 @@ def read(
         run(_read(metadata_uri(), wanted, password, sink, unconfirmed=unconfirmed), busy=True)
 
 
-@Traits(endless=True)
+@Traits(
+    endless=True, ignores=[Ignored("-n", beside="--from")], mistaken_as=("ledger follow", "ledger consume")
+)
 def tail(
     ledger: LedgerArgument,
     _follow: Annotated[

@@ -15,6 +15,7 @@ from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.options import Output, global_options
 from bkctl.cli.render import Column, Row, emit, screen_limit
 from bkctl.cli.rows.options import has_row_options
+from bkctl.cli.traits import Traits
 from bkctl.errors import BadInputError, NoSuchEntryError, ReadError
 from bkctl.formats.loss_record import LossRecord
 from bkctl.runtime.connection_errors import describe_unresponsive
@@ -57,6 +58,7 @@ _GAP_COLUMNS = [
 ]
 
 
+@Traits(calls_bookies=True)
 def replicas(
     ledger: RangeArgument,
     missing: Annotated[

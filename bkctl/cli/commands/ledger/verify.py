@@ -25,6 +25,7 @@ from bkctl.cli.progress import open_ended_progress
 from bkctl.cli.render import Column, Row
 from bkctl.cli.shared.replica_moves import live_row_writer
 from bkctl.cli.standard_input import claim_stdin
+from bkctl.cli.traits import Ignored, Traits
 from bkctl.errors import BadInputError
 from bkctl.filters.quantities import parse_ratio
 from bkctl.operations.bookies.common import parse_bookie_ids
@@ -64,6 +65,7 @@ _SUMMARY_COLUMNS = [
 ]
 
 
+@Traits(ignores=[Ignored("--seed", without="--sample")])
 def verify(
     ledgers: Annotated[
         list[str],

@@ -51,7 +51,12 @@ _LINGER_MS = 5_000  # time to send replicas beyond the ack quorum before the pro
 _LAC_INTERVAL_MS = 500  # if the input pauses, readers see the last entry after this time
 
 
-@Traits(changes=True, one_row=True, columns=lambda: _COLUMNS)
+@Traits(
+    changes=True,
+    one_row=True,
+    columns=lambda: _COLUMNS,
+    mistaken_as=("ledger append", "ledger put", "ledger produce", "ledger send"),
+)
 def write(
     ledger: Annotated[
         str | None,

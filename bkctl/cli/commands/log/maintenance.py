@@ -23,7 +23,7 @@ from bkctl.cli.event_loop import run
 from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.options import is_dry_run
 from bkctl.cli.render import Column, Row, emit
-from bkctl.cli.traits import Traits
+from bkctl.cli.traits import Ignored, Traits
 from bkctl.errors import BadInputError, BkctlError, NotFoundError, PositionBeyondEndError
 from bkctl.filters.quantities import parse_duration_ms
 from bkctl.formats import dlsn
@@ -49,6 +49,7 @@ _SUBSCRIBER_COLUMNS = [Column("subscriber"), Column("position")]
     prompts=True,
     dry_run="Only show which segments would be deleted.",
     columns=lambda: _DELETED_COLUMNS,
+    ignores=[Ignored("--unread-too", without="--older-than")],
 )
 def truncate(
     stream: StreamArgument,

@@ -25,7 +25,7 @@ from bkctl.cli.render import Column
 from bkctl.cli.rows.options import warn_if_held_back
 from bkctl.cli.shared.payload_columns import PAYLOAD_COLUMNS
 from bkctl.cli.shared.payload_sinks import PayloadRowSink, RawPayloadSink
-from bkctl.cli.traits import Traits
+from bkctl.cli.traits import Ignored, Traits
 from bkctl.errors import BadInputError, NoClusterError, NotFoundError, RefusedError
 from bkctl.filters.quantities import parse_since
 from bkctl.formats import dlsn
@@ -112,7 +112,12 @@ def read(
     run(_read(request, sink), busy=True)
 
 
-@Traits(read_only=True, endless=True)
+@Traits(
+    read_only=True,
+    endless=True,
+    ignores=[Ignored("-n", beside=("--from", "--txid", "--since"))],
+    mistaken_as=("log follow", "log consume", "log subscribe"),
+)
 def tail(
     stream: StreamArgument,
     follow: Annotated[

@@ -22,7 +22,7 @@ from bkctl.cli.options import is_dry_run
 from bkctl.cli.render import Column, Row
 from bkctl.cli.shared.entry_source import EntrySource, how_to_write
 from bkctl.cli.standard_input import STDIN
-from bkctl.cli.traits import Traits
+from bkctl.cli.traits import Ignored, Traits
 from bkctl.client.replication import RequestedReplication
 from bkctl.errors import BadInputError, BkctlError
 from bkctl.formats.log_record import PAYLOAD_BYTES_MAX
@@ -68,7 +68,15 @@ AcceptLost = Annotated[
 ]
 
 
-@Traits(changes=True, prompts=True, busy=True, one_row=True, columns=lambda: _COLUMNS)
+@Traits(
+    changes=True,
+    prompts=True,
+    busy=True,
+    one_row=True,
+    columns=lambda: _COLUMNS,
+    ignores=[Ignored("--wait", beside="--take-over")],
+    mistaken_as=("log append", "log put", "log produce", "log publish", "log send"),
+)
 def write(
     stream: StreamArgument,
     files: Annotated[

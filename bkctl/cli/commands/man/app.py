@@ -10,14 +10,16 @@ from typing import Annotated
 import typer
 
 from bkctl.cli.app import single_command
-from bkctl.cli.traits import Traits
+from bkctl.cli.traits import Ignored, Traits
 from bkctl.errors import NotFoundError
 
 app = single_command()
 
 
 @app.command()
-@Traits(cluster=False, rows=False)
+@Traits(
+    cluster=False, rows=False, ignores=[Ignored("--no-headers", "--query"), Ignored("COMMAND", beside="--to")]
+)
 def man(
     words: Annotated[
         list[str] | None, typer.Argument(metavar="[COMMAND]...", help="A command, such as: ledger write.")

@@ -30,7 +30,13 @@ _COLUMNS = [
 ]
 
 
-@Traits(changes=True, read_only=False, one_row=True, columns=lambda: [*_COLUMNS, Column("deleted")])
+@Traits(
+    changes=True,
+    read_only=False,
+    one_row=True,
+    columns=lambda: [*_COLUMNS, Column("deleted")],
+    mistaken_as=("cluster backup",),
+)
 def backup(
     file: Annotated[
         str | None, typer.Argument(metavar="FILE", help="The file to create, or - for standard output.")

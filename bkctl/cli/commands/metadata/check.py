@@ -15,6 +15,7 @@ from bkctl.cli.options import global_options
 from bkctl.cli.render import Column, RowWriter
 from bkctl.cli.shared.node_rows import decode_node_or_error
 from bkctl.cli.standard_input import InputFile
+from bkctl.cli.traits import CLUSTER_OPTIONS, Ignored, Traits
 from bkctl.formats.metadata_backup import Head
 from bkctl.operations.metadata.backup import BackupSource, read_live_backup
 from bkctl.operations.metadata.backup_file import open_backup
@@ -31,6 +32,7 @@ _DIFF_COLUMNS = [
 _PROBLEM_COLUMNS = [Column("kind"), Column("name"), Column("problem"), Column("path", wide=True)]
 
 
+@Traits(ignores=[Ignored(*CLUSTER_OPTIONS, beside="LATER")])
 def diff(
     before: Annotated[Path, typer.Argument(click_type=InputFile(), metavar="BACKUP", help="A backup file.")],
     after: Annotated[
@@ -51,6 +53,7 @@ def diff(
         raise typer.Exit(ExitCode.UNHEALTHY)
 
 
+@Traits(ignores=[Ignored(*CLUSTER_OPTIONS, beside="BACKUP")])
 def verify(
     file: Annotated[
         Path | None,

@@ -25,7 +25,13 @@ _SCRIPT_BYTES_MAX = 64 << 20
 
 
 @app.command()
-@Traits(read_only=True, timeout=False, rows=False)
+@Traits(
+    read_only=True,
+    timeout=False,
+    rows=False,
+    interactive=True,
+    also_uses=("--output", "--color", "--timeout", "--yes"),
+)
 def repl(
     file: Annotated[
         Path | None,

@@ -34,7 +34,6 @@ from bkctl.security.child_process import child_bkctl
 _SELECTING = re.compile(
     r"(?:^|[;&|])\s*(?:bkctl\s+)?(use|context\s+use|cluster\s+up|context\s+add(?=.*--use))\b", re.DOTALL
 )
-_HEALTH_CHECKS = (("health",), ("cluster", "status"), ("cluster", "wait-healthy"))
 _SIGNS_OF_TROUBLE = (ExitCode.UNREACHABLE, ExitCode.UNHEALTHY, ExitCode.DEGRADED, ExitCode.TIMED_OUT)
 _REPLACE, _APPEND = os.O_WRONLY | os.O_CREAT | os.O_TRUNC, os.O_WRONLY | os.O_CREAT | os.O_APPEND
 _OPEN_FLAGS = {
@@ -142,8 +141,8 @@ def _run_and_apply(session: Session, runs: list[_Run]) -> None:
     for run in runs:
         command, failed = run.command, run.code not in (0, ExitCode.CLOSED_PIPE)
         _update_last(session, command, run.result, failed=failed)
-        checks_health = command.parsed is not None and command.parsed.path in _HEALTH_CHECKS
-        if command.traits.changes or run.process or checks_health or run.code in _SIGNS_OF_TROUBLE:
+        traits = command.traits
+        if traits.changes or run.process or traits.checks_health or run.code in _SIGNS_OF_TROUBLE:
             session.changes += 1
         if command.parsed is None and failed:
             abandon_selection(session, " ".join(command.words))

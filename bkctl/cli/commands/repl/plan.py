@@ -16,7 +16,6 @@ from bkctl.cli.traits import Traits, traits_of
 from bkctl.errors import BadInputError
 
 _FOLLOWING = {"--follow", "--watch", "-F"}
-_WITH_OWN_LOOP = (("top",), ("exporter",))
 
 
 class Place(enum.Enum):
@@ -49,7 +48,7 @@ class Command:
         if self.parsed is None:
             return bool(self.stage.script)
         # A server changes the signals, the logging and the event loop of its process.
-        return self.parsed.path in _WITH_OWN_LOOP or (self.traits.changes and not self.traits.is_operation)
+        return self.traits.own_loop or (self.traits.changes and not self.traits.is_operation)
 
 
 def plan_pipeline(commands: Sequence[Command]) -> list[Place]:

@@ -28,7 +28,7 @@ from bkctl.cli.event_loop import run
 from bkctl.cli.operation_events import show_notice
 from bkctl.cli.options import global_options
 from bkctl.cli.run_admin import run_on_store
-from bkctl.cli.traits import Traits
+from bkctl.cli.traits import OUTPUT_OPTIONS, Ignored, Traits
 from bkctl.errors import CorruptDataError, NoSuchLedgerOnMetadataServerError, NotFoundError, RefusedError
 from bkctl.operations.bookies.common import warn_if_unknown
 from bkctl.operations.metadata import autorecovery as control
@@ -162,6 +162,7 @@ def lostbookierecoverydelay(
         raise NotFoundError("the cluster has no LostBookieRecoveryDelay yet; the first auditor sets it")
 
 
+@Traits(ignores=[Ignored(*OUTPUT_OPTIONS, beside="--excludingmissingreplica")])
 def listunderreplicated(
     missing: Annotated[
         str,

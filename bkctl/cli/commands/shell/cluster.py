@@ -16,6 +16,7 @@ from bkctl.cli.event_loop import run
 from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.render import Column, Row, emit
 from bkctl.cli.shared.cluster_identity import identity_row
+from bkctl.cli.traits import Ignored, Traits
 from bkctl.errors import BkctlError, NotFoundError
 from bkctl.formats.bookie_id import parse as parse_bookie_id
 from bkctl.formats.bookie_id import spelled_address
@@ -30,6 +31,7 @@ if TYPE_CHECKING:
 _HEADS = {"rw": "ReadWrite Bookies :", "ro": "Readonly Bookies :", "all": "All Bookies :"}
 
 
+@Traits(ignores=[Ignored("--hostnames")])
 def listbookies(
     readwrite: Annotated[bool, typer.Option("-rw", "--readwrite", help="Writable bookies.")] = False,
     readonly: Annotated[bool, typer.Option("-ro", "--readonly", help="Read-only bookies.")] = False,
@@ -94,6 +96,7 @@ async def _ip_and_name(host: str) -> tuple[str | None, str]:
         return ip, ip
 
 
+@Traits(calls_bookies=True)
 def bookieinfo() -> None:
     """Show free and total disk space of every registered bookie.
 

@@ -25,7 +25,7 @@ from bkctl.cli.options import global_options
 from bkctl.cli.run_admin import run_on_store
 from bkctl.cli.shared.bookie_options import LocalBookie
 from bkctl.cli.shared.cluster_identity import identity_row
-from bkctl.cli.traits import Traits
+from bkctl.cli.traits import OUTPUT_OPTIONS, Ignored, Traits
 from bkctl.formats.bookie_id import parse as parse_bookie_id
 from bkctl.operations.bookies.control import resolve_own_bookie_id
 from bkctl.operations.bookies.cookies import create_cookie, delete_cookie, update_cookie
@@ -105,6 +105,7 @@ def cookie_generate(
     prompts=True,
     changes_if=lambda arguments: not arguments["list_cookies"],
     columns=lambda: EXPANSION_COLUMNS,
+    ignores=[Ignored(*OUTPUT_OPTIONS, without="--expandstorage")],
 )
 def updatecookie(
     to: Annotated[

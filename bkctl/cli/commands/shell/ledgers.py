@@ -28,7 +28,7 @@ from bkctl.cli.operation_events import listing_events, show_notice
 from bkctl.cli.run_admin import run_admin, run_on_store
 from bkctl.cli.shared.ledger_rows import SkippedLedgers
 from bkctl.cli.shared.restore_backup import exit_if_blocked, note_under_replicated
-from bkctl.cli.traits import Traits
+from bkctl.cli.traits import OUTPUT_OPTIONS, Ignored, Traits
 from bkctl.formats.bookie_id import parse as parse_bookie_id
 from bkctl.operations.bookies.common import warn_if_unknown
 from bkctl.operations.ledgers.scan import all_metadata
@@ -113,7 +113,15 @@ def _metadata_lines(
     return [head] if metadata is None else [head, metadata_text(metadata)]
 
 
-@Traits(changes=True, changes_if=lambda arguments: arguments["restore_from"] is not None)
+@Traits(
+    changes=True,
+    changes_if=lambda arguments: arguments["restore_from"] is not None,
+    ignores=[
+        Ignored("-restorefromfile", beside="-dumptofile"),
+        Ignored("-update", without="-restorefromfile"),
+        Ignored(*OUTPUT_OPTIONS, beside=("-dumptofile", "-restorefromfile")),
+    ],
+)
 def ledgermetadata(
     ledger: LedgerIdOption,
     dump_to: Annotated[
@@ -161,7 +169,13 @@ def _restore(ledger_id: LedgerId, path: Path, *, update: bool) -> None:
         print_lines([f"successsfully updated ledger metadata {ledger_id}"])  # upstream's spelling
 
 
-@Traits(changes=True, prompts=True, busy=True, changes_if=lambda arguments: arguments["recover"])
+@Traits(
+    changes=True,
+    prompts=True,
+    busy=True,
+    changes_if=lambda arguments: arguments["recover"],
+    ignores=[Ignored(*OUTPUT_OPTIONS, beside="--bookie")],
+)
 def readledger(
     ledger: LedgerIdOption,
     first: Annotated[

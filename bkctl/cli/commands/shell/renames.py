@@ -16,7 +16,7 @@ from bkctl.cli.confirm import note
 from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.options import global_options
 from bkctl.cli.shared.bookie_options import LocalBookie
-from bkctl.cli.traits import Traits
+from bkctl.cli.traits import Ignored, Traits
 from bkctl.errors import BadInputError
 from bkctl.formats.bookie_id import parse as parse_bookie_id
 from bkctl.operations.bookies.control import resolve_own_bookie_id
@@ -33,7 +33,7 @@ Limit = Annotated[
 Printed = Annotated[int | None, typer.Option("-p", "--printprogress", metavar="SECONDS", help="No effect.")]
 
 
-@Traits(changes=True, prompts=True)
+@Traits(changes=True, prompts=True, ignores=[Ignored("--maxOutstandingReads", "--printprogress")])
 def updateledgers(
     to: Annotated[
         str, typer.Option("-b", "--bookieId", metavar="hostname|ip", help="The new form of its id.")
@@ -64,7 +64,7 @@ def flip_bookie_id(to: str) -> tuple[BookieId, BookieId]:
     return ids[not by_name], ids[by_name]
 
 
-@Traits(changes=True, prompts=True)
+@Traits(changes=True, prompts=True, ignores=[Ignored("--maxOutstandingReads", "--printprogress")])
 def updateBookieInLedger(  # noqa: N802 # the old name
     old: Annotated[str, typer.Option("-sb", "--srcBookie", metavar="BOOKIE", help="The old bookie id.")],
     successor: Annotated[

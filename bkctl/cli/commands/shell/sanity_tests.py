@@ -15,7 +15,7 @@ from bkctl.cli.context import metadata_store, metadata_uri_to_change, select_con
 from bkctl.cli.event_loop import run
 from bkctl.cli.options import global_options
 from bkctl.cli.shared.bookie_options import LocalBookie
-from bkctl.cli.traits import Traits
+from bkctl.cli.traits import Ignored, Traits
 from bkctl.errors import CorruptDataError
 from bkctl.types import BookieId, LedgerId
 
@@ -54,7 +54,12 @@ def simpletest(
     )
 
 
-@Traits(changes=True, recorded=False)
+@Traits(
+    changes=True,
+    recorded=False,
+    probe=True,
+    ignores=[Ignored("--entries", beside=("--output", "--columns", "--sort", "--filter", "--limit"))],
+)
 def bookiesanity(
     entries: Annotated[int, typer.Option("-e", "--entries", min=1, metavar="N", help="Entries.")] = 10,
     timeout_s: Annotated[

@@ -22,7 +22,7 @@ from bkctl.cli.options import global_options, proxy_words
 from bkctl.cli.render import Column, emit
 from bkctl.cli.rows.options import warn_unused
 from bkctl.cli.standard_input import InputFile
-from bkctl.cli.traits import Traits
+from bkctl.cli.traits import CLUSTER_OPTIONS, Ignored, Traits
 from bkctl.errors import BadInputError, MetadataUnreachableError
 
 if TYPE_CHECKING:
@@ -56,7 +56,17 @@ class _Wishes:
 
 
 @app.command()
-@Traits(read_only=True, endless=True)
+@Traits(
+    read_only=True,
+    endless=True,
+    own_loop=True,
+    interactive=True,
+    ignores=[
+        Ignored(*CLUSTER_OPTIONS, beside="--replay"),
+        Ignored("--host", "--port", without="--web"),
+        Ignored("--refresh", "--screen", "--allow-remote", beside="--once"),
+    ],
+)
 def top(
     once: Annotated[
         bool, typer.Option("--once", help="Print one snapshot and exit; this needs no terminal.")

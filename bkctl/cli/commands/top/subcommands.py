@@ -28,7 +28,6 @@ from bkctl.tui.commands import INTERRUPT, CommandInfo, CommandTerminal, Outcome
 if TYPE_CHECKING:
     from bkctl.operations.metadata.changes import RecordedChange
 
-_INTERACTIVE = (("top",), ("repl",), ("demo",))
 # The pane shows no colours, and cannot host a pager.
 _PANE_ENVIRONMENT = {"TERM": "xterm", "NO_COLOR": "1", "PAGER": "cat", "MANPAGER": "cat"}
 _READ_BYTES = 16 * 1024
@@ -50,7 +49,7 @@ class Subcommands:
         traits, name = traits_of(command), " ".join(path)
         if "--help" in options:
             return CommandInfo()
-        if path in _INTERACTIVE:
+        if traits.interactive:
             raise BadInputError(f"'{name}' needs a terminal of its own")
         if selecting := parsed.cluster_options.keys() | (parsed.options & {"--proxy-url"}):
             raise RefusedError(

@@ -25,7 +25,7 @@ from bkctl.cli.shared.restore_backup import (
     restore_backup,
 )
 from bkctl.cli.shared.undo_time import HOW_TO_EXTEND, UNDO_TIME
-from bkctl.cli.traits import Traits
+from bkctl.cli.traits import CLUSTER_OPTIONS, Ignored, Traits
 from bkctl.config.contexts import read_contexts
 from bkctl.errors import BadInputError, BkctlError, CorruptDataError, NoClusterError
 from bkctl.metadata.cluster import read_instance_id
@@ -57,7 +57,7 @@ _NODE_COLUMNS = [
 
 
 @app.command("list")
-@Traits(watch=True)
+@Traits(watch=True, ignores=[Ignored(*CLUSTER_OPTIONS, beside="--all")])
 def list_runs(
     all_clusters: Annotated[bool, typer.Option("--all", help="List the runs of all clusters.")] = False,
 ) -> None:
