@@ -29,17 +29,14 @@ from bkctl.metadata.api import SessionState, Sharding
 from bkctl.metadata.generations import StoredGeneration
 from bkctl.runtime.tasks import wait_for
 from bkctl.server.rollback import verdict
+from bkctl.server.rollback.guard_decision import Action, Observation, decide, decide_wait
 from bkctl.server.rollback.reconciler import Reconciler
 from bkctl.server.rollback.store_check import CheckedStore, OlderStoreError, refuse_store, require_own_store
 from bkctl.types import LedgerMetadata
 
 log = logging.getLogger(__name__)
 
-_RAISE_INTERVAL_S = 5.0  # minimum interval for new ledgers, after a burst of _RAISE_BURST
-_RAISE_BURST = 20
-_RETRY_S = 1.0
 _CLOSE_TIMEOUT_S = 5.0
-_POLL_S = 0.25  # unlike ZooKeeper, SQLite and a shard can go back in time without a reconnect
 _NEAR_COUNTER = 50_000  # an id that is further above the store's counter was chosen by a client
 
 
@@ -122,29 +119,39 @@ class StoreGuard:
         It ends only with OlderStoreError, on which the bookie must stop.
         """
         loop = asyncio.get_running_loop()
-        is_sqlite = self.store.uri.driver is Driver.SQLITE
         next_raise_s = -float("inf")
         while True:
             self._wake.clear()
-            sharding = self.store.tree.sharding
-            wait_s = poll_s = _POLL_S if is_sqlite or sharding is not None else None
-            is_interrupted = self._reconnected or sharding != self._sharding
-            try:
-                if is_interrupted or (self._raise_wanted and loop.time() >= next_raise_s):
-                    burst_start_s = loop.time() - _RAISE_BURST * _RAISE_INTERVAL_S
-                    next_raise_s = max(next_raise_s, burst_start_s) + _RAISE_INTERVAL_S
-                    await self.advance()
-                elif is_sqlite or self._older is not None:
-                    await self._poll()
-            except OlderStoreError:
-                raise
-            except (BkctlError, OSError) as error:
-                log.debug("cannot check the generation in the metadata store: %s", error)
-                next_raise_s, wait_s = min(next_raise_s, loop.time()), _RETRY_S
-            else:
-                if self._raise_wanted:
-                    wait_s = min(poll_s or _RAISE_INTERVAL_S, next_raise_s - loop.time())
+            decision = decide(self._observe(), next_raise_s, loop.time())
+            failed = not await self._act(decision.action)
+            wait_s, next_raise_s = decide_wait(
+                decision, loop.time(), failed=failed, raise_wanted=self._raise_wanted
+            )
             await wait_for(self._wake, wait_s)
+
+    def _observe(self) -> Observation:
+        sharding = self.store.tree.sharding
+        return Observation(
+            is_sqlite=self.store.uri.driver is Driver.SQLITE,
+            is_sharded=sharding is not None,
+            is_interrupted=self._reconnected or sharding != self._sharding,
+            raise_wanted=self._raise_wanted,
+            found_older=self._older is not None,
+        )
+
+    async def _act(self, action: Action) -> bool:
+        """Perform the action, and return False if it must be retried."""
+        try:
+            if action is Action.ADVANCE:
+                await self.advance()
+            elif action is Action.POLL:
+                await self._poll()
+        except OlderStoreError:
+            raise
+        except (BkctlError, OSError) as error:
+            log.debug("cannot check the generation in the metadata store: %s", error)
+            return False
+        return True
 
     async def close(self) -> None:
         """Raise the generation for the latest ledgers, if the store and the disks respond in time."""
