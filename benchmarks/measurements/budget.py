@@ -228,9 +228,9 @@ def _reads(home: Path, digester: Digester) -> Iterator[tuple[str, float]]:
     storage.flush_all()
     yield (
         "bookie: read of a batch from index and page cache",
-        _alone(lambda: directory.load_records(7, 500, count, 1 << 20), count),
+        _alone(lambda: directory.loader.load_records(7, 500, count, 1 << 20), count),
     )
-    records, _ = directory.load_records(7, 500, count, 1 << 20)
+    records, _ = directory.loader.load_records(7, 500, count, 1 << 20)
     storage.close()
     batch, entry_ids = EntryBatch(records), range(500, 500 + count)
     yield "client: digests and ids checked", _alone(lambda: digester.verify_batch(7, entry_ids, batch), count)

@@ -15,7 +15,9 @@ from bkctl.errors import IllegalOperationError
 from bkctl.formats import index as fmt
 from bkctl.formats.ledger_identity import MIXED, is_from_metadata, is_reuse
 from bkctl.runtime.sharded_dict import ShardedDict
+from bkctl.storage.flushed_ledgers import flag_repeated, note_flushed
 from bkctl.storage.index import LedgersIndex
+from bkctl.storage.index.keys import Keys
 from bkctl.storage.ledger_descriptor import Descriptor, Directory, SharedStates, load_ledgers
 from bkctl.storage.ledger_ids import LedgerIds, ascending_ids
 from bkctl.storage.tombstones import Tombstones
@@ -190,6 +192,17 @@ class LedgerStates(Generic[Directory]):
         count, self._being_deleted = len(self._being_deleted), set()
         self.deletions += count
 
+    # -- storage thread ----------------------------------------------------------------------------
+
+    def flag_repeated(self, keys: Keys) -> bytes:
+        """Return a byte for each key that is being flushed, which is 1 if the index may have it already."""
+        return flag_repeated(keys, self.ledgers.parts, self._deleted)
+
+    def note_flushed(self, keys: Keys, has_superseded: bool) -> None:
+        """Record that these entries are durable; see `flushed_ledgers.note_flushed`."""
+        doubtful = note_flushed(keys, self.ledgers.parts, self._deleted, has_superseded)
+        self.in_question.update([each.ledger_id for each in doubtful if each.identity is not None])
+
     # -- any thread --------------------------------------------------------------------------------
 
     def ledger_ids(self) -> NDArray[np.int64]:
@@ -234,8 +247,8 @@ class LedgerStates(Generic[Directory]):
 
         A result of True remains valid as long as `deletions` is unchanged.
         """
-        return ledger_id in self.ledgers or ledger_id in self.retained or self._pending_deletion(ledger_id)
+        return ledger_id in self.ledgers or ledger_id in self.retained or self.is_deletion_pending(ledger_id)
 
-    def _pending_deletion(self, ledger_id: int) -> bool:
+    def is_deletion_pending(self, ledger_id: int) -> bool:
         """Return whether the ledger was deleted but the index still has its entries."""
         return ledger_id in self._deleted or ledger_id in self._being_deleted

@@ -26,12 +26,8 @@ from bkctl.formats.record_scan import has_crc
 from bkctl.storage import index
 from bkctl.storage.device.devices import Devices
 from bkctl.storage.device.scheduler import STEP_BYTES_MAX
-from bkctl.storage.directory_storage import (
-    DirectoryFiles,
-    DirectorySettings,
-    DirectoryStorage,
-    LedgerDescriptor,
-)
+from bkctl.storage.directory_files import DirectoryFiles, DirectorySettings
+from bkctl.storage.directory_storage import DirectoryStorage, LedgerDescriptor
 from bkctl.storage.disk_executor import DiskExecutor, NewPool
 from bkctl.storage.entry_log import SIZE_BYTES_MAX
 from bkctl.storage.fs import NO_SPACE, Fs, suppress_errno
@@ -312,7 +308,7 @@ class LedgerStorage:
         new = set[bytes]()
         for directory, wanted in unknown.items():
             with suppress(OSError, CorruptDataError):  # each entry is then looked up separately
-                found = zip(wanted, directory.are_on_disk(wanted), strict=True)
+                found = zip(wanted, directory.loader.are_on_disk(wanted), strict=True)
                 new.update(index_format.entry_key(*ids) for ids, is_on_disk in found if not is_on_disk)
         return new
 
@@ -356,8 +352,8 @@ def _has_better_version(directory: DirectoryStorage, record: JournalRecord) -> b
     key = record.body[: index_format.ENTRY_KEY_BYTES]
     stored: object = directory.cached(key)
     with suppress(OSError, CorruptDataError):  # any record is better than an unreadable entry
-        if stored is None and directory.are_on_disk([(record.ledger_id, record.entry_id)])[0]:
-            (stored,) = directory.load_entries([(record.ledger_id, record.entry_id)])
+        if stored is None and directory.loader.are_on_disk([(record.ledger_id, record.entry_id)])[0]:
+            (stored,) = directory.loader.load_entries([(record.ledger_id, record.entry_id)])
     # Another size or ledger length means that the stored entry is corrupt, or that the id was reused.
     if (
         not isinstance(stored, bytes)

@@ -7,7 +7,8 @@ from pathlib import Path
 from typing import Any, NoReturn, cast
 
 from bkctl.formats import index as fmt
-from bkctl.storage.directory_storage import DirectoryFiles, DirectorySettings, DirectoryStorage
+from bkctl.storage.directory_files import DirectoryFiles, DirectorySettings
+from bkctl.storage.directory_storage import DirectoryStorage
 from bkctl.storage.disk_executor import NewPool
 
 

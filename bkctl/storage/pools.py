@@ -3,7 +3,7 @@
 Each call names its pool, because that decides which hung disk can delay it; DESIGN.md lists the pools. It
 also states what a cancellation does, because a thread cannot be interrupted:
 
-    await run_in(directory.read_pool, directory.locations, keys, on_cancel=Cancel.ABANDON)
+    await run_in(directory.read_pool, directory.loader.locations, keys, on_cancel=Cancel.ABANDON)
     await run_in(storage.shared_pool, history.save_record, record, on_cancel=Cancel.WAIT)
 """
 

@@ -177,7 +177,7 @@ async def test_a_wrong_location_is_a_read_error(tmp_path: Path) -> None:
         await work(wire)
         await server.checkpointer.checkpoint()
         directory = server.storage.directories[0]
-        right = dict(zip(keys(), directory.locations(keys()), strict=True))
+        right = dict(zip(keys(), directory.loader.locations(keys()), strict=True))
         places = [location for location in right.values() if location is not None]
         wrong = [0, -1, 1 << 62, entry_log.pack_location(0, 1 << 20), entry_log.pack_location(77, 1028)]
         wrong += [place + shift for place in places for shift in (-4, -1, 1, 4, 16)]

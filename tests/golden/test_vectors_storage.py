@@ -324,7 +324,7 @@ def test_a_killed_java_bookie_comes_up_with_everything_its_journal_holds(tmp_pat
         if descriptor is None:
             assert not held
             continue
-        entries = storage.directory_for(ledger_id).load_entries([(ledger_id, e) for e in held])
+        entries = storage.directory_for(ledger_id).loader.load_entries([(ledger_id, e) for e in held])
         for entry_id, entry in zip(held, entries, strict=True):
             assert isinstance(entry, bytes)
             payload = digester(ledger).open_entry(entry, ledger_id, entry_id)

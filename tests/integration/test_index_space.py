@@ -79,7 +79,7 @@ async def delete_all_but_one(server, directory):
 
 async def assert_shrinks(volume, directory, size_bytes, log_id=100):
     await eventually_async(lambda: index_bytes(volume) < size_bytes, "the index has shrunk")
-    assert (directory.locate(0 * ENTRY_IDS, ENTRY_IDS) == locations_in(log_id)).all()
+    assert (directory.loader.locate(0 * ENTRY_IDS, ENTRY_IDS) == locations_in(log_id)).all()
 
 
 @pytest.mark.parametrize("is_full", [False, True], ids=["idle", "full"])
@@ -113,7 +113,7 @@ async def test_an_index_forgets_the_old_locations_of_moved_entries(volume):
         # Without tables in level 0, the moves create too few for RocksDB to start a compaction of its own.
         list(directory.compact_indexes())
         before = index_bytes(volume)
-        with directory.watch_locations() as changes:
+        with directory.flusher.watch_locations() as changes:
             for ledger_id in LEDGERS:
                 directory.move_entries(
                     0 * ENTRY_IDS + ledger_id, ENTRY_IDS, locations_in(101), [100], changes

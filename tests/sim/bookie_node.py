@@ -45,6 +45,7 @@ from bkctl.storage.cache_policy import CachePolicy
 from bkctl.storage.device.directory_io import DirectoryIo
 from bkctl.storage.device.scheduler import Scheduler
 from bkctl.storage.directory_storage import DirectoryStorage, LedgerDescriptor
+from bkctl.storage.entry_loader import EntryLoader
 from bkctl.storage.ledger_states import LedgerStates
 from bkctl.storage.ledger_storage import LedgerStorage
 from bkctl.storage.read_cache import ReadCache
@@ -124,22 +125,12 @@ class SimJournal:
         return self.synced + b"".join(unsynced[: int(keep * (len(unsynced) + 1))])
 
 
-class _Directory(DirectoryStorage):
-    """A ledger directory whose write cache holds every entry, so that it never flushes."""
+class _Loader(EntryLoader):
+    """Finds nothing on disk."""
 
-    def __init__(self) -> None:
-        LedgerStates.__init__(self, SimpleNamespace(states=tuple, tombstones=tuple))  # type: ignore[arg-type]
-        self.active = WriteCache(_CACHE_BYTES)
-        self.flushing = None
-        self.read_cache = ReadCache(0)
-        self.read_pool = InlineExecutor()  # type: ignore[assignment]
-        self.io = DirectoryIo(Scheduler(), lambda: 0)
-        self._frozen = None
-        self.journal_logs = self._open_logs = None
-        self.cache_policy = CachePolicy(2 * _CACHE_BYTES, 0)
-        self.overflow = ReplayOverflow(None)  # type: ignore[arg-type]
-        self.held_bytes = 0
-        self.write_cache_hits = 0
+    def __init__(self, directory):
+        self._directory, self._open_logs = directory, None
+        self._overflow = directory.overflow
 
     def fetch(self, reads: list[bytes], _bytes_max: int) -> Any:
         return len(reads), b"", 0, 0, list(reads), 0  # all are declined, so the general path denies them
@@ -156,7 +147,7 @@ class _Directory(DirectoryStorage):
         return [None] * len(wanted)
 
     def load_entry_ids(self, ledger_id: int) -> Any:
-        return np.array(sorted(self.active.entry_ids(ledger_id)), np.int64)
+        return np.array(sorted(self._directory.active.entry_ids(ledger_id)), np.int64)
 
     def locations(self, keys: Sequence[bytes]) -> list[int | None]:
         return [None] * len(keys)
@@ -165,6 +156,25 @@ class _Directory(DirectoryStorage):
         self, _ledger_id: int, _first_entry_id: int, _count_max: int, _bytes_max: int
     ) -> tuple[bytes, int]:
         return b"", 0
+
+
+class _Directory(DirectoryStorage):
+    """A ledger directory whose write cache holds every entry, so that it never flushes."""
+
+    def __init__(self) -> None:
+        LedgerStates.__init__(self, SimpleNamespace(states=tuple, tombstones=tuple))  # type: ignore[arg-type]
+        self.active = WriteCache(_CACHE_BYTES)
+        self.flushing = None
+        self.read_cache = ReadCache(0)
+        self.read_pool = InlineExecutor()  # type: ignore[assignment]
+        self.io = DirectoryIo(Scheduler(), lambda: 0)
+        self._frozen = None
+        self.journal_logs = None
+        self.cache_policy = CachePolicy(2 * _CACHE_BYTES, 0)
+        self.overflow = ReplayOverflow(None)  # type: ignore[arg-type]
+        self.held_bytes = 0
+        self.write_cache_hits = 0
+        self.loader = _Loader(self)
 
 
 class MemoryStorage(LedgerStorage):
@@ -571,7 +581,7 @@ class BookieNode:
         except BookKeeperError as error:
             respond(error)
             return
-        found = Availability.of(descriptor.directory.load_entry_ids(ledger_id).tolist())
+        found = Availability.of(descriptor.directory.loader.load_entry_ids(ledger_id).tolist())
         self.bookie.force(ledger_id, lambda: respond(found))
 
     def holds(self, entry_id: int) -> bool:

@@ -208,15 +208,15 @@ class DiskBookieNode(BookieNode):
         """Check that the durable entries have survived a restart, and add the other survivors to them."""
         (directory,) = self.storage.directories
         wanted = list(self.entries)
-        for ids, found in zip(wanted, directory.load_entries(wanted), strict=True):
+        for ids, found in zip(wanted, directory.loader.load_entries(wanted), strict=True):
             assert isinstance(found, bytes), f"B5: {self.bookie_id} lost the durable entry {ids}: {found}"
         for ledger_id in self.fence_acknowledged if self.incarnation > 1 else ():
             descriptor = directory.ledgers.get(ledger_id)
             fenced = ledger_id in directory.tombstones if descriptor is None else descriptor.fenced
             assert fenced, f"B2: {self.bookie_id} unfenced"
         for ledger_id in directory.ledgers:
-            ids = [(ledger_id, entry_id) for entry_id in directory.load_entry_ids(ledger_id).tolist()]
-            for key, body in zip(ids, directory.load_entries(ids), strict=True):
+            ids = [(ledger_id, entry_id) for entry_id in directory.loader.load_entry_ids(ledger_id).tolist()]
+            for key, body in zip(ids, directory.loader.load_entries(ids), strict=True):
                 assert isinstance(body, bytes), f"B4: {self.bookie_id} cannot read entry {key}: {body}"
                 self.entries.setdefault(key, body)  # it may have been corrupted since
 
@@ -364,7 +364,7 @@ class DiskBookieNode(BookieNode):
         return self._rot_on_disk(key, entry_id)
 
     def _rot_on_disk(self, key: bytes, entry_id: int) -> bool:
-        (body,) = self.storage.directories[0].load_entries([(self.ledger_id, entry_id)])
+        (body,) = self.storage.directories[0].loader.load_entries([(self.ledger_id, entry_id)])
         if isinstance(body, bytes):
             for path, file in self.disk.names.items():
                 at = file.data.find(body) if path.suffix == ".log" else -1

@@ -257,7 +257,9 @@ class StorageNode:
                 ),
                 is_cleared=lambda _: True,  # this index is always the directory's own
             )
-            usages = usage_of_open_logs(directory.open_ledger_bytes(), directory) if end_newest else {}
+            usages = (
+                usage_of_open_logs(directory.flusher.open_ledger_bytes(), directory) if end_newest else {}
+            )
             closed = directory.closed_log_ids(ending=[i for i in usages if usages[i].garbage_bytes])
             assert closed is not None
             run_to_end(collector.refresh(closed))
@@ -275,7 +277,7 @@ class StorageNode:
             return BookKeeperError(f"no ledger {ledger_id}")
         entry = descriptor.directory.cached(index_format.entry_key(ledger_id, entry_id))
         if entry is None:
-            (loaded,) = descriptor.directory.load_entries([(ledger_id, entry_id)])
+            (loaded,) = descriptor.directory.loader.load_entries([(ledger_id, entry_id)])
             return missing_entry_error(descriptor, entry_id) if loaded is None else loaded
         return entry
 

@@ -77,7 +77,7 @@ class Disk:
 
     def read(self, ledger_id: int, entry_id: int) -> bytes | Exception | None:
         cached = self.directory.cached_entry(ledger_id, entry_id)
-        return cached if cached is not None else self.directory.load_entries([(ledger_id, entry_id)])[0]
+        return cached or self.directory.loader.load_entries([(ledger_id, entry_id)])[0]
 
     def logs(self) -> list[int]:
         return log_ids(self.current, self.fs)

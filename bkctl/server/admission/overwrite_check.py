@@ -246,7 +246,7 @@ class OverwriteCheck:
         if not is_in_service(ledger):
             self._reject_all(writer, WriteError(f"ledger {ledger.ledger_id} is no longer served here"))
         elif ledger.initial_entry_id is None:
-            load = partial(ledger.directory.load_last_entry_id, ledger.ledger_id)
+            load = partial(ledger.directory.loader.load_last_entry_id, ledger.ledger_id)
             self._lookup.read_disk(ledger.directory, load, partial(self._on_last_entry_id, writer))
             return
         while writer.adds:
@@ -343,7 +343,7 @@ class OverwriteCheck:
             if ledger.may_be_indexed(add.entry_id) and not directory.is_unflushed(add.entry[:ENTRY_KEY_BYTES])
         ]
         writer.loading = set(entry_ids)
-        load = partial(directory.load_replaceable, ledger.ledger_id, entry_ids, _LOAD_BYTES_MAX)
+        load = partial(directory.loader.load_replaceable, ledger.ledger_id, entry_ids, _LOAD_BYTES_MAX)
         self._lookup.read_disk(directory, load, partial(self._on_entries, writer))
 
     def _on_entries(self, writer: _Writer, result: dict[int, bytes | None] | WriteError) -> None:

@@ -54,7 +54,8 @@ class RedundantAdds:
         ledger, directory = add.ledger, add.ledger.directory
         stored = directory.cached_entry(ledger.ledger_id, add.entry_id)
         if stored is None and is_in_service(ledger) and ledger.may_be_indexed(add.entry_id):
-            load = partial(directory.load_replaceable, ledger.ledger_id, [add.entry_id], len(add.entry))
+            loader = directory.loader
+            load = partial(loader.load_replaceable, ledger.ledger_id, [add.entry_id], len(add.entry))
             self._lookup.read_disk(directory, load, partial(self._on_loaded, add))
         else:
             self._compare(add, stored)

@@ -264,7 +264,7 @@ def _store(descriptor: LedgerDescriptor, record: JournalRecord, digester: Digest
         key = entry_key(ledger_id, entry_id)
         if digester is not None:
             digester.open_entry(record.body, ledger_id, entry_id)
-        elif directory.is_unflushed(key) or directory.locations([key]) != [None]:
+        elif directory.is_unflushed(key) or directory.loader.locations([key]) != [None]:
             return  # an unverified record replaces nothing
         while not directory.active.put(ledger_id, entry_id, record.body):
             flush_now(directory)

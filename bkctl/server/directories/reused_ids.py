@@ -121,7 +121,7 @@ class JoiningLedgers:
             if is_stored_ledger(descriptor.identity, metadata, cutoff):
                 return False
             # An interrupted attempt leaves the states of new ledgers, without entries.
-            load = self._directory.load_last_entry_id
+            load = self._directory.loader.load_last_entry_id
             if await run_in(self._thread, load, ledger_id, on_cancel=Cancel.ABANDON) < 0:
                 return False
         if ledger_id in self._unflushed:  # its retained records are about to join the stored entries

@@ -38,7 +38,7 @@ from bkctl.runtime.rate_limiter import RateLimiter
 from bkctl.server.integrity.check import Peers, load_in_turn
 from bkctl.storage.device.scheduler import IoClass
 from bkctl.storage.device.turns import take_turn
-from bkctl.storage.directory_storage import NotLoadedError
+from bkctl.storage.entry_loader import NotLoadedError
 from bkctl.storage.ledger_storage import LedgerStorage
 from bkctl.storage.pools import Cancel, run_in
 from bkctl.types import BookieId, BookieIndex, EntryId, LedgerId, LedgerMetadata, Segment
@@ -226,7 +226,9 @@ class ReplicaCheck:
 async def held_entries(storage: LedgerStorage, ledger_id: LedgerId) -> NDArray[np.int64]:
     """Return the ids of the ledger's entries on this bookie, ascending. Raises OSError, CorruptDataError."""
     directory = storage.directory_for(ledger_id)
-    return await run_in(directory.read_pool, directory.load_entry_ids, ledger_id, on_cancel=Cancel.ABANDON)
+    return await run_in(
+        directory.read_pool, directory.loader.load_entry_ids, ledger_id, on_cancel=Cancel.ABANDON
+    )
 
 
 def _segments(

@@ -172,7 +172,7 @@ class Sweeper:
                 self.phase = GcPhase.DELETING_LOGS
                 for log_id in await thread.call(self._collector.dead_logs):
                     await self._delete(log_id)
-                open_logs = await thread.call(storage.open_ledger_bytes, storage.thread)
+                open_logs = await thread.call(storage.flusher.open_ledger_bytes, storage.thread)
                 moved, target_bytes = self._shared.ledgers.moved, self._target_bytes()
                 self.survey = await thread.call(
                     partial(take_survey, collector, open_logs, moved, target_bytes)
@@ -205,7 +205,7 @@ class Sweeper:
     async def _end_journal_logs(self) -> set[int]:
         """Return the open logs that should end, and end those of them that are journal files."""
         shared, thread, storage = self._shared, self._thread, self._collector.storage
-        open_logs = await thread.call(storage.open_ledger_bytes, storage.thread)
+        open_logs = await thread.call(storage.flusher.open_ledger_bytes, storage.thread)
         usages = await thread.call(partial(usage_of_open_logs, open_logs, storage)) if open_logs else {}
         ending = {log_id for log_id, usage in usages.items() if self._should_end_log(usage)}
         if storage.journal_logs is not None and not ending.isdisjoint(storage.journal_logs.entry_bytes):

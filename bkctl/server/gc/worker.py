@@ -313,7 +313,7 @@ class DirectoryWorker:
         returning_bytes = shortage.returning_bytes(
             self._shared.policy, filter(self._fits, logs), ratio, self.copy_rate.bytes_per_s
         )
-        open_logs = await self.thread.call(storage.open_ledger_bytes, storage.thread)
+        open_logs = await self.thread.call(storage.flusher.open_ledger_bytes, storage.thread)
 
         def measure() -> Reserves:
             found = logs_with(collector, open_logs, set(self.own(ledger_ids).tolist()))

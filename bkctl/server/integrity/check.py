@@ -46,7 +46,8 @@ from bkctl.server.bookie import Bookie
 from bkctl.server.integrity.preboot_check import master_key_of, read_all_ledgers
 from bkctl.storage.device.scheduler import IoClass
 from bkctl.storage.device.turns import take_turn
-from bkctl.storage.directory_storage import DirectoryStorage, NotLoadedError
+from bkctl.storage.directory_storage import DirectoryStorage
+from bkctl.storage.entry_loader import NotLoadedError
 from bkctl.storage.ledger_ids import ascending_ids
 from bkctl.storage.pools import Cancel, run_in
 from bkctl.types import (
@@ -331,7 +332,9 @@ class IntegrityCheck:
             return await _unreadable(directory, ledger_id, unknown)
         wanted = [(ledger_id, entry_id) for entry_id in unknown]
         async with take_turn(directory.io, IoClass.REPAIR):
-            found = await run_in(directory.read_pool, directory.are_on_disk, wanted, on_cancel=Cancel.ABANDON)
+            found = await run_in(
+                directory.read_pool, directory.loader.are_on_disk, wanted, on_cancel=Cancel.ABANDON
+            )
         return [entry_id for entry_id, is_on_disk in zip(unknown, found, strict=True) if not is_on_disk]
 
     async def _store_entry(
@@ -358,11 +361,11 @@ class IntegrityCheck:
 async def load_in_turn(
     directory: DirectoryStorage, wanted: Sequence[tuple[int, int]]
 ) -> Sequence[bytes | Exception | None]:
-    """Load as many entries as fit into one turn of a repair; see `DirectoryStorage.load_entries`."""
+    """Load as many entries as fit into one turn of a repair; see `EntryLoader.load_entries`."""
     async with take_turn(directory.io, IoClass.REPAIR):
         bytes_max = directory.io.read_bytes(IoClass.REPAIR)
         return await run_in(
-            directory.read_pool, directory.load_entries, wanted, bytes_max, on_cancel=Cancel.ABANDON
+            directory.read_pool, directory.loader.load_entries, wanted, bytes_max, on_cancel=Cancel.ABANDON
         )
 
 

@@ -138,7 +138,7 @@ class BatchReads:
                 directory.prefetcher.prefetch(
                     ledger_id, entry_id, count, min(bytes_max, step_bytes), step_bytes, repairs=peer.repairs
                 )
-            return directory.load_records(ledger_id, entry_id, count, min(bytes_max, step_bytes))
+            return directory.loader.load_records(ledger_id, entry_id, count, min(bytes_max, step_bytes))
 
         try:
             loaded = await self._reads.run(directory, load)

@@ -2,7 +2,7 @@
 
 1. On the event loop, the compiled loop `serve_reads` responds from the write caches and the read cache.
 2. The reads that it misses wait in a queue for each peer and directory. One job at a time takes them to the
-   directory's threads, where `DirectoryStorage.fetch` builds their responses. If their locations are cached
+   directory's threads, where `EntryLoader.fetch` builds their responses. If their locations are cached
    and their logs are open, the event loop prepares and finishes the job, so that the thread needs no GIL.
 3. While the disk is slow (see `read_history`), that *shared* queue keeps only the ledgers that hit the page
    cache. Every other ledger gets its own queue. These alternate, run concurrently, and prefetch their pieces.
@@ -30,7 +30,8 @@ from bkctl.server.requests.read_peer import ReadPeer
 from bkctl.server.requests.read_queues import DISK_BATCH_BYTES_MAX, class_of, drop_after_error
 from bkctl.server.requests.reads import ReadProcessor, yield_to_others
 from bkctl.storage.device.scheduler import IoClass
-from bkctl.storage.directory_storage import DirectoryStorage, Fetched, LocatedFetch
+from bkctl.storage.directory_storage import DirectoryStorage
+from bkctl.storage.entry_loader import Fetched, LocatedFetch
 
 _serve_reads = extension.serve_reads
 # The ledger id, the first entry id and the count in a `Read` of native/reads.h, which starts with its frame.
@@ -74,7 +75,7 @@ class _Queue(_Reads):
 
     def fetch(self, count: int) -> Fetched:
         """Fetch the leading reads, including those that arrived while the job was waiting (read thread)."""
-        return self.directory.fetch(self.reads[:count], DISK_BATCH_BYTES_MAX)
+        return self.directory.loader.fetch(self.reads[:count], DISK_BATCH_BYTES_MAX)
 
     def count_max(self, kind: IoClass) -> int:
         """Return how many reads amount to the scheduler's size of a batch, but at least one."""
@@ -223,7 +224,7 @@ class PlainReads:
         if queue.peer.closed:
             asyncio.get_running_loop().call_soon(self._on_fetched, queue, kind, began_ns, None, None)
             return
-        located = queue.directory.prepare_fetch(queue.reads[:count], DISK_BATCH_BYTES_MAX)
+        located = queue.directory.loader.prepare_fetch(queue.reads[:count], DISK_BATCH_BYTES_MAX)
         if located is None:
             queue.disk.submit(kind, partial(self._on_fetched, queue, kind, began_ns), queue.fetch, count)
         else:
@@ -235,7 +236,7 @@ class PlainReads:
         fetched = None
         if error is None:
             try:
-                fetched = queue.directory.finish_fetch(located)
+                fetched = queue.directory.loader.finish_fetch(located)
             except Exception as failure:
                 error = failure
         self._on_fetched(queue, kind, began_ns, fetched, error)
@@ -281,7 +282,7 @@ class PlainReads:
                 directory.prefetcher.prefetch(*_sequence_in(run), *limits, repairs=queue.peer.repairs)
                 for run in runs
             ]
-            return directory.fetch(reads, DISK_BATCH_BYTES_MAX), any(prefetches)
+            return directory.loader.fetch(reads, DISK_BATCH_BYTES_MAX), any(prefetches)
 
         def on_fetched(result: tuple[Fetched, bool] | None, error: BaseException | None) -> None:
             fetched, has_prefetched = result or (_decline(reads), False)

@@ -35,7 +35,8 @@ from bkctl.server.requests.read_peer import ReadPeer
 from bkctl.server.requests.read_queues import DISK_BATCH_BYTES_MAX, ReadQueues, backlog_error, class_of
 from bkctl.server.requests.read_throttle import ReadThrottle
 from bkctl.storage.device.scheduler import IoClass
-from bkctl.storage.directory_storage import UNBOUNDED, DirectoryStorage, LedgerDescriptor, NotLoadedError
+from bkctl.storage.directory_storage import DirectoryStorage, LedgerDescriptor
+from bkctl.storage.entry_loader import UNBOUNDED, NotLoadedError
 from bkctl.storage.gc.source_check import detect_digest
 from bkctl.types import LedgerId
 
@@ -286,7 +287,7 @@ class ReadProcessor(ReadQueues):
         for directory, rows in by_directory.items():
             keys = [(ledger_id, entry_id) for _, ledger_id, entry_id in rows]
             try:
-                found = await self.run(directory, directory.load_entries, keys, bytes_max)
+                found = await self.run(directory, directory.loader.load_entries, keys, bytes_max)
             except OSError as error:  # the directory is offline or unresponsive
                 found = [error.with_traceback(None)] * len(keys)
             for (number, ledger_id, entry_id), entry in zip(rows, found, strict=True):
@@ -315,7 +316,7 @@ class ReadProcessor(ReadQueues):
         check_not_limbo(descriptor)
         directory = descriptor.directory
         if descriptor.initial_entry_id is None:
-            load = directory.load_last_entry_id
+            load = directory.loader.load_last_entry_id
             try:
                 indexed = await self.run(directory, load, descriptor.ledger_id)
             except (OSError, CorruptDataError) as error:
@@ -413,7 +414,7 @@ def _charge_until_checked(account: ConnectionMemory, respond: ReadCallback) -> D
 
 def _load_availability(descriptor: LedgerDescriptor) -> bytes:
     """Encode the ledger's entry ids. This runs on a thread, because there may be millions."""
-    return encode_ids(descriptor.directory.load_entry_ids(descriptor.ledger_id))
+    return encode_ids(descriptor.directory.loader.load_entry_ids(descriptor.ledger_id))
 
 
 def _last_entry_id(descriptor: LedgerDescriptor) -> int | None:

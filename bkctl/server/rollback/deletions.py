@@ -171,6 +171,6 @@ def _without_indexed(descriptors: Sequence[LedgerDescriptor]) -> list[LedgerDesc
     found = []
     for descriptor in descriptors:
         with suppress(OSError, CorruptDataError):
-            if descriptor.directory.load_last_entry_id(descriptor.ledger_id) < 0:
+            if descriptor.directory.loader.load_last_entry_id(descriptor.ledger_id) < 0:
                 found.append(descriptor)
     return found

@@ -233,7 +233,7 @@ class Compactor:
         log_id = yield from on_storage_thread(self._storage.thread, lambda _: self._storage.allocate_log_id())
         self.outputs.add(log_id)
         try:
-            with self._storage.watch_locations() as changes:
+            with self._storage.flusher.watch_locations() as changes:
                 with closing(OutputLog(self._fs, self._directory / fmt.compacting_name(log_id))) as copy:
                     sources = yield from self._write_output(log_id, copy, live_ledgers, copy_from, done)
                 if done.log_id is not None:

@@ -130,8 +130,8 @@ def find_stray_entry(
 
 def detect_digest(storage: DirectoryStorage, ledger_id: int) -> DigestType | None:
     """Return the CRC type that the ledger's first or last entry matches, if any."""
-    ids = [(ledger_id, entry_id) for entry_id in storage.load_end_entry_ids(ledger_id)]
-    entries = [entry for entry in storage.load_entries(ids) if isinstance(entry, bytes)]
+    ids = [(ledger_id, entry_id) for entry_id in storage.loader.load_end_entry_ids(ledger_id)]
+    entries = [entry for entry in storage.loader.load_entries(ids) if isinstance(entry, bytes)]
     return next(filter(None, keyless_digests(entries)), None)
 
 

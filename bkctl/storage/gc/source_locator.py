@@ -57,12 +57,13 @@ class SourceLocator:
         is_wanted = counts < _PROBED_ENTRIES_MIN
         is_wanted[~is_wanted] = [self._may_be_indexed(each) for each in ledger_ids[~is_wanted].tolist()]
         chosen, locations = is_wanted[numbers], np.full(len(records), NOT_INDEXED)
-        locations[chosen] = self._storage.locate(records.ledger_ids[chosen], records.entry_ids[chosen])
+        locations[chosen] = self._storage.loader.locate(records.ledger_ids[chosen], records.entry_ids[chosen])
         return locations
 
     def _may_be_indexed(self, ledger_id: int) -> bool:
         if self._storage.is_stored(ledger_id):
             return True
         if ledger_id not in self._is_absent:  # a stale ledgers index may lack a ledger that has locations
-            self._is_absent[ledger_id] = not self._storage.packed_locations(*entry_key_range(ledger_id), 1)
+            first, end = entry_key_range(ledger_id)
+            self._is_absent[ledger_id] = not self._storage.loader.packed_locations(first, end, 1)
         return not self._is_absent[ledger_id]

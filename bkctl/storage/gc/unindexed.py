@@ -67,7 +67,8 @@ class UnindexedRecords:
         found = set(ascending_ids(records.ledger_ids[is_missing]).tolist())
         superseded = list(records.select(~is_missing & ~records.are_at(log_id, locations)))
         if superseded:  # a stale index may point into a log that was compacted or repaired since
-            indexed = self._storage.load_entries([(each.ledger_id, each.entry_id) for each in superseded])
+            wanted = [(each.ledger_id, each.entry_id) for each in superseded]
+            indexed = self._storage.loader.load_entries(wanted)
             for record, entry in zip(superseded, indexed, strict=True):
                 if not isinstance(entry, bytes) or not _replaces(entry, record.entry):
                     found.add(record.ledger_id)
@@ -87,7 +88,8 @@ class UnindexedRecords:
 
         def unindexed(entries: Sequence[ScannedEntry]) -> set[int]:
             records = Records.of_entries(entries)
-            return self.ledgers_among(log_id, records, storage.locate(records.ledger_ids, records.entry_ids))
+            locations = storage.loader.locate(records.ledger_ids, records.entry_ids)
+            return self.ledgers_among(log_id, records, locations)
 
         scan, hidden = LogScan(storage, self._fs, log_id), HiddenRecordSearch(storage, self._fs, path, mapped)
         while (window := scan.read(_WINDOW_BYTES)) is not None:

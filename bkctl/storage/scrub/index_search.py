@@ -39,7 +39,7 @@ class IndexPage(NamedTuple):
 
 
 def _read_page(storage: DirectoryStorage, first: bytes, end: bytes | None, count_max: int) -> IndexPage:
-    packed = storage.packed_locations(first, end, count_max)
+    packed = storage.loader.packed_locations(first, end, count_max)
     if len(packed) % RECORD.itemsize:
         raise CorruptDataError(f"the locations index of {storage.directory} has a malformed record")
     records = np.frombuffer(packed, RECORD)
@@ -59,12 +59,12 @@ def _reporting_corruption(storage: DirectoryStorage, ledger_id: int | None = Non
 def look_up(storage: DirectoryStorage, keys: Sequence[bytes]) -> dict[bytes, int | None]:
     """Return the location of each key, or None if it has none. Omit unreadable keys. Raises OSError."""
     with _reporting_corruption(storage):
-        return dict(zip(keys, storage.locations(keys), strict=True))
+        return dict(zip(keys, storage.loader.locations(keys), strict=True))
     found: dict[bytes, int | None] = {}
     for ledger_id, group in groupby(sorted(keys), fmt.unpack_ledger_key):
         some = list(group)
         with _reporting_corruption(storage, ledger_id):
-            found.update(zip(some, storage.locations(some), strict=True))
+            found.update(zip(some, storage.loader.locations(some), strict=True))
     return found
 
 
@@ -73,7 +73,7 @@ def is_readable(storage: DirectoryStorage, ledger_id: int) -> bool:
     with _reporting_corruption(storage, ledger_id):
         for page in ledger_pages(storage, ledger_id):
             # Only a lookup by key reads the bloom filters.
-            storage.locations(entry_keys(page.ledger_ids[:1], page.entry_ids[:1]))
+            storage.loader.locations(entry_keys(page.ledger_ids[:1], page.entry_ids[:1]))
         return True
     return False
 

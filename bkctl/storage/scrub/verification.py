@@ -55,5 +55,5 @@ def find_faults(
         except (CorruptDataError, DigestMatchError) as error:
             faults.append(Fault(key, location, FaultKind.CORRUPT, str(error)))
     # A compaction may have moved an entry and deleted its log since the first lookup.
-    current = storage.locations([fault.key for fault in faults])
+    current = storage.loader.locations([fault.key for fault in faults])
     return [fault for fault, location in zip(faults, current, strict=True) if location == fault.location]

@@ -357,7 +357,7 @@ class SimBookie:
             for directory in self._listening.storage.directories
             if not directory.offline
             for ledger_id in (*directory.ledger_ids().tolist(), *directory.retained)
-            for entry_id in directory.load_entry_ids(ledger_id).tolist()
+            for entry_id in directory.loader.load_entry_ids(ledger_id).tolist()
         ]
 
     def entry(self, ledger_id: int, entry_id: int) -> bytes | None:
@@ -369,7 +369,7 @@ class SimBookie:
             return None
         found = directory.cached(entry_key(ledger_id, entry_id))
         if found is None:
-            (found,) = directory.load_entries([(ledger_id, entry_id)])
+            (found,) = directory.loader.load_entries([(ledger_id, entry_id)])
         return found if isinstance(found, bytes) else None
 
     def corrupt(self, payload: bytes) -> None:

@@ -46,7 +46,7 @@ async def test_a_batch_read_ends_before_an_unreadable_entry(tmp_path, monkeypatc
         await server.flush()
         assert (await wire.ask(add(7, 0))).rc == 0
         load = Mock(side_effect=IO_ERROR)
-        monkeypatch.setattr(server.storage.directories[0], "load_records", load)
+        monkeypatch.setattr(server.storage.directories[0].loader, "load_records", load)
         response = await wire.ask(v2.BatchReadRequest(0, 7, 0, 1, 0, 4 << 20))
         assert response.rc == 0
         assert response.encode().endswith(entry(7, 0))

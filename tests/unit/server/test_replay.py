@@ -35,7 +35,7 @@ def test_the_reported_progress_of_a_replay_rises_to_the_total_size(tmp_path: Pat
             Environment(OsFs()),
             replaying=lambda s: told.append((s.read_bytes, s.size_bytes, s.finished)),
         )
-        assert server.storage.directories[0].load_last_entry_id(7) == 9
+        assert server.storage.directories[0].loader.load_last_entry_id(7) == 9
         await server.stop()
         await store.close()
 

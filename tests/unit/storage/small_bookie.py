@@ -117,7 +117,7 @@ class Bookie:
     def read(self, ledger_id: int, entry_id: int) -> bytes | Exception | None:
         directory = self.storage.directory_for(ledger_id)
         entry = directory.cached_entry(ledger_id, entry_id)
-        return entry if entry is not None else directory.load_entries([(ledger_id, entry_id)])[0]
+        return entry if entry is not None else directory.loader.load_entries([(ledger_id, entry_id)])[0]
 
     def mark_on_disk(self) -> LogMark:
         return read_last_marks(self._fs, self.currents, 0, 1)

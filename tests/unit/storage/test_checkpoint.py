@@ -50,7 +50,7 @@ def check(bookie: Bookie) -> None:
             mark = 7 if (ledger_id, entry_id) == (1, 3) else 0
             assert bookie.read(ledger_id, entry_id) == entry_of(ledger_id, entry_id, mark=mark)
         directory = bookie.storage.directory_for(ledger_id)
-        assert list(directory.load_entry_ids(ledger_id)) == list(entry_ids)
+        assert list(directory.loader.load_entry_ids(ledger_id)) == list(entry_ids)
         descriptor = bookie.storage.ledger(ledger_id)
         assert descriptor is not None
         assert descriptor.fenced is (ledger_id in (2, 3))

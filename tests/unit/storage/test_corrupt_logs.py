@@ -83,7 +83,7 @@ def write_log(disk: Disk, kind: str, digest: DigestType = DigestType.CRC32C) -> 
 
 
 def location(disk: Disk, ledger_id: int, entry_id: int) -> tuple[int, int]:
-    (found,) = disk.directory.locations([entry_key(ledger_id, entry_id)])
+    (found,) = disk.directory.loader.locations([entry_key(ledger_id, entry_id)])
     assert found is not None
     return fmt.unpack_location(found)
 

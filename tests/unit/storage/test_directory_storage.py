@@ -73,11 +73,11 @@ def flush(directory: DirectoryStorage) -> None:
 
 def read(directory: DirectoryStorage, ledger_id: int, entry_id: int) -> bytes | Exception | None:
     cached = directory.cached_entry(ledger_id, entry_id)
-    return cached if cached is not None else directory.load_entries([(ledger_id, entry_id)])[0]
+    return cached if cached is not None else directory.loader.load_entries([(ledger_id, entry_id)])[0]
 
 
 def last_entry(directory: DirectoryStorage, ledger_id: int) -> int:
-    return max(directory.load_last_entry_id(ledger_id), directory.cached_last_entry(ledger_id))
+    return max(directory.loader.load_last_entry_id(ledger_id), directory.cached_last_entry(ledger_id))
 
 
 # Flush and read
@@ -94,9 +94,9 @@ def test_an_entry_is_readable_at_every_stage_of_a_flush(directory: DirectoryStor
     assert directory.cached_entry(1, 0) == expected
     directory.release()
     assert directory.cached_entry(1, 0) is None
-    assert directory.load_entries([(1, 0)]) == [expected]
+    assert directory.loader.load_entries([(1, 0)]) == [expected]
     assert directory.cached_entry(1, 0) == expected
-    assert directory.load_entries([(1, 1), (2, 0)]) == [None, None]
+    assert directory.loader.load_entries([(1, 1), (2, 0)]) == [None, None]
 
 
 def test_entries_that_are_far_apart_are_all_prefetched_before_the_first_read(
@@ -116,11 +116,11 @@ def test_entries_that_are_far_apart_are_all_prefetched_before_the_first_read(
     monkeypatch.setattr(FaultyFs, "read", noted)
     monkeypatch.setattr(FaultyFs, "prefetch", lambda _fs, _fd, at, _size: asked.append(("soon", at)))
     wanted = [(1, 0), (1, 2), (1, 4)]
-    assert directory.load_entries(wanted) == [entry_of(1, n, expected[n]) for _, n in wanted]
+    assert directory.loader.load_entries(wanted) == [entry_of(1, n, expected[n]) for _, n in wanted]
     places = [at for kind, at in asked if kind == "read"]
     assert (len(places), asked[:3]) == (3, [("soon", at) for at in places])
     asked.clear()
-    assert directory.load_entries(wanted[:1]) == [entry_of(1, 0, expected[0])]
+    assert directory.loader.load_entries(wanted[:1]) == [entry_of(1, 0, expected[0])]
     assert asked == [("read", places[0])]
 
 
@@ -136,14 +136,14 @@ def test_random_entries_survive_flush_and_reopen(
             add(directory, *ids, expected[ids])
         flush(directory)
         some = rng.sample(sorted(expected), 100)
-        assert directory.load_entries(some) == [entry_of(*ids, expected[ids]) for ids in some]
+        assert directory.loader.load_entries(some) == [entry_of(*ids, expected[ids]) for ids in some]
     directory = reopened()
     for ids, text in expected.items():
         assert read(directory, *ids) == entry_of(*ids, text)
     for ledger_id in range(5):
         entry_ids = sorted(e for i, e in expected if i == ledger_id)
-        assert list(directory.load_entry_ids(ledger_id)) == entry_ids
-        assert directory.load_last_entry_id(ledger_id) == entry_ids[-1]
+        assert list(directory.loader.load_entry_ids(ledger_id)) == entry_ids
+        assert directory.loader.load_last_entry_id(ledger_id) == entry_ids[-1]
 
 
 def test_the_entry_ids_of_a_ledger_include_both_caches_and_the_index(directory: DirectoryStorage) -> None:
@@ -154,9 +154,9 @@ def test_the_entry_ids_of_a_ledger_include_both_caches_and_the_index(directory: 
     directory.rotate()
     add(directory, 1, 9)
     add(directory, 2, 4)
-    assert list(directory.load_entry_ids(1)) == [1, 3, 5, 9]
-    assert list(directory.load_entry_ids(2)) == [4]
-    assert list(directory.load_entry_ids(3)) == []
+    assert list(directory.loader.load_entry_ids(1)) == [1, 3, 5, 9]
+    assert list(directory.loader.load_entry_ids(2)) == [4]
+    assert list(directory.loader.load_entry_ids(3)) == []
 
 
 def test_an_entry_added_again_replaces_the_one_on_disk_and_in_the_read_cache(
@@ -166,7 +166,7 @@ def test_an_entry_added_again_replaces_the_one_on_disk_and_in_the_read_cache(
     for entry_id in range(6):
         add(directory, 1, entry_id, b"old")
     flush(directory)
-    assert directory.load_entries([(1, 3)]) == [entry_of(1, 3, b"old")]
+    assert directory.loader.load_entries([(1, 3)]) == [entry_of(1, 3, b"old")]
     add(directory, 1, 3, b"new")
     flush(directory)
     assert read(directory, 1, 3) == entry_of(1, 3, b"new")
@@ -185,7 +185,7 @@ def test_sequential_reads_are_served_by_read_ahead(directory: DirectoryStorage) 
         entry = directory.cached_entry(1, entry_id)
         if entry is None:
             loads += 1
-            (loaded,) = directory.load_entries([(1, entry_id)])
+            (loaded,) = directory.loader.load_entries([(1, entry_id)])
             assert loaded == entry_of(1, entry_id, bytes(100))
     assert loads == 4  # entries 0, 1 (and 100 behind it), 102, 203
 
@@ -203,12 +203,12 @@ def test_an_indexed_entry_in_an_unreadable_log_is_an_error_and_not_a_denial(
     data = bytearray(path.read_bytes())
     data[1028 + 8 : 1028 + 16] = b"\1" * 8  # another entry id
     path.write_bytes(data)
-    first, second, third = directory.load_entries([(1, 0), (1, 1), (1, 9)])
+    first, second, third = directory.loader.load_entries([(1, 0), (1, 1), (1, 9)])
     assert isinstance(first, CorruptDataError)
     assert (second, third) == (entry_of(1, 1), None)
     directory = reopened()
     path.unlink()
-    results = directory.load_entries([(1, 0), (1, 2), (1, 9)])
+    results = directory.loader.load_entries([(1, 0), (1, 2), (1, 9)])
     assert [type(result) for result in results] == [FileNotFoundError, FileNotFoundError, type(None)]
 
 
@@ -216,7 +216,9 @@ def test_an_indexed_entry_in_an_unreadable_log_is_an_error_and_not_a_denial(
 def test_an_invalid_location_is_an_error_and_not_a_denial(directory: DirectoryStorage) -> None:
     directory.create_ledger(1, KEY)
     directory._locations.put([entry_key(1, 0), entry_key(1, 1)], [0, -1])
-    assert [type(result) for result in directory.load_entries([(1, 0), (1, 1)])] == [CorruptDataError] * 2
+    assert [type(result) for result in directory.loader.load_entries([(1, 0), (1, 1)])] == [
+        CorruptDataError
+    ] * 2
 
 
 def test_t11_the_last_entry_is_the_highest_of_caches_and_index(directory: DirectoryStorage) -> None:
@@ -234,7 +236,7 @@ def test_t11_the_last_entry_is_the_highest_of_caches_and_index(directory: Direct
 def test_a_last_entry_loaded_before_a_flush_stays_correct_after_it(directory: DirectoryStorage) -> None:
     """The index is asked once; flushes that overtake the answer are counted by the caches."""
     add(directory, 1, 5)
-    loaded = directory.load_last_entry_id(1)
+    loaded = directory.loader.load_last_entry_id(1)
     assert loaded == -1
     flush(directory)
     assert max(loaded, directory.cached_last_entry(1)) == 5
@@ -312,14 +314,14 @@ def test_a_deleted_ledger_is_gone_from_caches_and_disk(
         add(directory, ledger_id, 2)
     directory.delete_ledger(1)
     assert [read(directory, 1, e) for e in range(3)] == [None] * 3
-    assert (last_entry(directory, 1), list(directory.load_entry_ids(1))) == (-1, [])
+    assert (last_entry(directory, 1), list(directory.loader.load_entry_ids(1))) == (-1, [])
     directory.flush()
     directory.release()
     flush(directory)
     directory = reopened()
     assert set(directory.ledgers) == {2}
-    assert list(directory.load_entry_ids(1)) == []
-    assert list(directory.load_entry_ids(2)) == [0, 1, 2]
+    assert list(directory.loader.load_entry_ids(1)) == []
+    assert list(directory.loader.load_entry_ids(2)) == [0, 1, 2]
 
 
 @pytest.mark.parametrize("rotate_at", [1, 2, 3])
@@ -334,14 +336,14 @@ def test_t9_a_recreated_ledger_keeps_its_new_entries_and_none_of_the_old(
 
     def check(directory: DirectoryStorage) -> None:
         assert [read(directory, 1, e) for e in range(4)] == [None, entry_of(1, 1, b"new"), None, None]
-        assert list(directory.load_entry_ids(1)) == [1]
+        assert list(directory.loader.load_entry_ids(1)) == [1]
         assert last_entry(directory, 1) == 1
         assert directory.ledgers[1].fenced  # its old writer may still be there
 
     for entry_id in (0, 1, 2):
         add(directory, 1, entry_id, b"old")
     flush(directory)
-    assert directory.load_entries([(1, 0), (1, 1)]) == [entry_of(1, 0, b"old"), entry_of(1, 1, b"old")]
+    assert directory.loader.load_entries([(1, 0), (1, 1)]) == [entry_of(1, 0, b"old"), entry_of(1, 1, b"old")]
     add(directory, 1, 3, b"old")
     directory.set_fenced(directory.ledgers[1])
     rotate(1)
@@ -386,8 +388,8 @@ def test_a_failed_flush_loses_nothing_and_the_next_one_completes_it(
     # Tried again and again, it leaves no copies behind; the log with older entries stays.
     assert [path.name for path in (tmp_path / "d0" / "current").glob("*.log")] == ["0.log"]
     assert directory.cached_entry(1, 1) == entry_of(1, 1)
-    assert list(directory.load_entry_ids(1)) == [0, 1]
-    assert directory.load_last_entry_id(1) == 0
+    assert list(directory.loader.load_entry_ids(1)) == [0, 1]
+    assert directory.loader.load_last_entry_id(1) == 0
     assert not directory.rotate(), "what failed must not be mixed with what came after"
     with pytest.raises(AssertionError):
         directory.release()
@@ -397,7 +399,7 @@ def test_a_failed_flush_loses_nothing_and_the_next_one_completes_it(
     storage.close()
     storage = LedgerStorage(settings(tmp_path), fs)
     storage.open()
-    assert storage.directories[0].load_entries([(1, 0), (1, 1)]) == [entry_of(1, 0), entry_of(1, 1)]
+    assert storage.directories[0].loader.load_entries([(1, 0), (1, 1)]) == [entry_of(1, 0), entry_of(1, 1)]
     assert storage.directories[0].ledgers[1].fenced
     # The file whose fsync failed is not trusted again: the entry is in a log of its own.
     assert len(list((tmp_path / "d0" / "current").glob("*.log"))) == 2
@@ -420,7 +422,7 @@ def test_a_flush_that_only_an_index_failed_writes_no_entry_twice(
     monkeypatch.undo()
     directory.flush()
     directory.release()
-    assert directory.load_entries([(1, 0)]) == [entry_of(1, 0)]
+    assert directory.loader.load_entries([(1, 0)]) == [entry_of(1, 0)]
     assert (tmp_path / "d0" / "current" / "0.log").stat().st_size == 1024 + 4 + len(entry_of(1, 0))
 
 
@@ -571,7 +573,7 @@ def test_replay_takes_every_kind_of_record_and_skips_deleted_ledgers(
     descriptor = directory.ledgers[1]
     assert (descriptor.master_key, descriptor.fenced, descriptor.explicit_lac) == (KEY, True, b"packet")
     assert directory.ledgers[3].master_key == KEY
-    assert list(directory.load_entry_ids(1)) == [5, 6]
+    assert list(directory.loader.load_entry_ids(1)) == [5, 6]
     with pytest.raises(IllegalOperationError):
         storage.replay([record(RecordKind.LEDGER_KEY, 1, value=b"x" * 20)])
     with pytest.raises(CorruptDataError):
@@ -592,13 +594,13 @@ def test_replay_flushes_when_the_cache_is_full(storage: LedgerStorage, directory
     storage.replay([record(RecordKind.LEDGER_KEY, 1, value=KEY)])
     count = 1000
     storage.replay([record(RecordKind.ENTRY, 1, e) for e in range(count)])
-    assert directory.load_last_entry_id(1) >= 511
+    assert directory.loader.load_last_entry_id(1) >= 511
     storage.flush_all()
-    assert list(directory.load_entry_ids(1)) == list(range(count))
+    assert list(directory.loader.load_entry_ids(1)) == list(range(count))
     huge = JournalRecord(RecordKind.ENTRY, 1, 0, entry_of(1, 0, bytes(200 * KIB)), 0)
     storage.replay([huge] * 3)
     storage.flush_all()
-    assert directory.load_entries([(1, 0)]) == [huge.body]
+    assert directory.loader.load_entries([(1, 0)]) == [huge.body]
 
 
 def test_read_ahead_looks_up_few_entries_if_they_are_large(tmp_path, monkeypatch, request) -> None:
@@ -614,7 +616,7 @@ def test_read_ahead_looks_up_few_entries_if_they_are_large(tmp_path, monkeypatch
         LocationsIndex, "get", lambda index, keys: counts.append(len(keys)) or get(index, keys)
     )
     for entry_id in range(2):
-        directory.load_entries([(1, entry_id)])
+        directory.loader.load_entries([(1, entry_id)])
     assert counts == [1, 1, 8]
     assert [directory.cached_entry(1, entry_id) is not None for entry_id in (2, 3, 4)] == [True, True, False]
 

@@ -55,7 +55,7 @@ def some(directory: DirectoryStorage, ledger_id: int, first: int, count: int, by
     slices, found = directory.cached_records(ledger_id, first, count, bytes_max)
     records = b"".join(slices)
     if not slices:
-        records, found = directory.load_records(ledger_id, first, found, bytes_max)
+        records, found = directory.loader.load_records(ledger_id, first, found, bytes_max)
     entries = unpack_records(records)
     assert len(entries) == found <= count
     assert len(entries) <= 1 or len(records) <= bytes_max
@@ -151,7 +151,7 @@ def test_the_lookup_is_repeated_once_if_a_compaction_has_deleted_the_log(
     assert len(asked) == 2
     monkeypatch.setattr(LocationsIndex, "get", lambda *_: [(9 << 32) + 2000])
     with pytest.raises(FileNotFoundError):
-        directory.load_records(1, 0, 3, 1 << 20)
+        directory.loader.load_records(1, 0, 3, 1 << 20)
 
 
 def test_records_of_a_ledger_whose_deletion_is_not_durable_yet_are_gone(directory: DirectoryStorage) -> None:

@@ -13,7 +13,8 @@ import pytest
 from bkctl.errors import CorruptDataError
 from bkctl.formats.journal import ledger_key_record
 from bkctl.formats.small_files import ZERO_MARK
-from bkctl.storage.directory_storage import DirectoryStorage, NotLoadedError
+from bkctl.storage.directory_storage import DirectoryStorage
+from bkctl.storage.entry_loader import NotLoadedError
 from bkctl.storage.entry_log_writer import EntryLogWriter
 from bkctl.storage.fs import OsFs
 from bkctl.storage.index import LocationsIndex
@@ -66,20 +67,20 @@ def replay_drawn(draw: random.Random, journal: Path, storage: LedgerStorage) -> 
 def check_reads(directory: DirectoryStorage, latest: Entries) -> None:
     for ledger_id in LEDGER_IDS:
         stored = sorted(entry_id for owner, entry_id in latest if owner == ledger_id)
-        assert directory.load_entry_ids(ledger_id).tolist() == stored
-        last = max(directory.cached_last_entry(ledger_id), directory.load_last_entry_id(ledger_id))
+        assert directory.loader.load_entry_ids(ledger_id).tolist() == stored
+        last = max(directory.cached_last_entry(ledger_id), directory.loader.load_last_entry_id(ledger_id))
         assert last == max(stored, default=-1)
         for entry_id in ENTRY_IDS:
             expected = latest.get((ledger_id, entry_id))
             if (cached := directory.cached_entry(ledger_id, entry_id)) is not None:
                 assert cached == expected
                 continue
-            assert directory.load_entries([(ledger_id, entry_id)]) == [expected]
-            assert directory.load_replaceable(ledger_id, [entry_id], KIB) == {entry_id: expected}
-            assert directory.load_records(ledger_id, entry_id, 1, KIB)[0][4:] == (expected or b"")
+            assert directory.loader.load_entries([(ledger_id, entry_id)]) == [expected]
+            assert directory.loader.load_replaceable(ledger_id, [entry_id], KIB) == {entry_id: expected}
+            assert directory.loader.load_records(ledger_id, entry_id, 1, KIB)[0][4:] == (expected or b"")
             following = ledger_id, entry_id + 1
             if expected and directory.cached_entry(*following) is None:
-                records, count = directory.load_records(ledger_id, entry_id, 2, 400)
+                records, count = directory.loader.load_records(ledger_id, entry_id, 2, 400)
                 assert records == b"".join(framed([expected, latest.get(following, b"")][:count]))
                 assert count == 1 or len(records) <= 400
 
@@ -116,9 +117,9 @@ def test_reads_are_bounded_and_a_corrupt_journal_causes_no_denial(
     with full_after(0):
         latest = replay_drawn(random.Random(0), tmp_path, storage)
     wanted = [ids for ids in latest if directory.cached_entry(*ids) is None]
-    assert [*map(type, directory.load_entries(wanted[:2], 1))] == [bytes, NotLoadedError]
+    assert [*map(type, directory.loader.load_entries(wanted[:2], 1))] == [bytes, NotLoadedError]
     for path in tmp_path.glob("*.txn"):
         path.write_bytes(b"")
-    assert {*map(type, directory.load_entries(wanted))} == {CorruptDataError}
+    assert {*map(type, directory.loader.load_entries(wanted))} == {CorruptDataError}
     with pytest.raises(CorruptDataError):
         flush_now(directory)

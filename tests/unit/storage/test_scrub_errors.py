@@ -27,7 +27,7 @@ def disk(tmp_path):
 
 def test_a_lack_of_memory_is_no_corruption_of_a_log(disk):
     scan, key = LogScan(disk.directory, disk.fs, 0), entry_key(1, 0)
-    (location,) = disk.directory.locations([key])
+    (location,) = disk.directory.loader.locations([key])
     failing = Mock(side_effect=NO_MEMORY)
     with patch.multiple(disk.fs, read=failing, read_uncached=failing):
         for read in (
@@ -50,7 +50,7 @@ def test_a_log_that_is_deleted_during_its_scan_is_not_corrupt(disk):
 def test_only_corruption_of_the_index_makes_a_ledger_unreadable(disk):
     directory = disk.directory
     assert is_readable(directory, 1)
-    with patch.object(directory, "packed_locations", side_effect=[NO_MEMORY, b"malformed"]):
+    with patch.object(directory.loader, "packed_locations", side_effect=[NO_MEMORY, b"malformed"]):
         with pytest.raises(OSError, match="no memory"):
             is_readable(directory, 1)
         assert not directory.corruption.unreadable_ledgers

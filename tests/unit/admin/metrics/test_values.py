@@ -79,7 +79,7 @@ async def test_reads_that_wait_for_a_hung_disk_are_visible(tmp_path, monkeypatch
 
         directory = server.storage.directories[0]
         server.reads.backlog.bytes_max = 1
-        with blocked(directory, "fetch"), blocked(directory, "load_entries"):
+        with blocked(directory.loader, "fetch"), blocked(directory.loader, "load_entries"):
             wire.send(read(1, 0).encode())
             await eventually_async(lambda: waiting() == [1, 1])
         await eventually_async(lambda: waiting() == [0, 0])

@@ -200,6 +200,6 @@ async def test_a_recovery_finds_the_last_entry_of_a_new_ledger_without_the_index
         wire = await Wire.to(server)
         assert (await wire.ask(add(7, 0))).rc == 0
         await server.flush()
-        with patch.object(server.storage.directory_for(7), "load_last_entry_id") as load:
+        with patch.object(server.storage.directory_for(7).loader, "load_last_entry_id") as load:
             assert (await wire.ask(fence(7))).entry == entry(7, 0)
         load.assert_not_called()

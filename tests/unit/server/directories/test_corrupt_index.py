@@ -59,7 +59,7 @@ async def test_the_ledgers_of_a_corrupt_block_are_marked_and_moved(tmp_path, fou
             (i, e)
             for i in range(10)
             for e in (0, 1499)
-            if not isinstance(directory._load([(i, e)], 1)[0], bytes)
+            if not isinstance(directory.loader._load([(i, e)], 1)[0], bytes)
         ]
         affected = {ledger_id for ledger_id, _ in unreadable}
         assert 1 < len(affected) < 6
@@ -126,7 +126,7 @@ async def test_an_index_that_cannot_be_opened_is_offline_until_its_rebuild(tmp_p
     await asyncio.to_thread(subprocess.run, command, check=True)
     async with site.bookie() as server:
         await server.directory_manager.bring_online(number, keep_data=True)
-        assert server.storage.directories[number].load_entries([(number, 0)]) == [entry(number, 0)]
+        assert server.storage.directories[number].loader.load_entries([(number, 0)]) == [entry(number, 0)]
 
 
 async def test_a_locked_index_or_the_last_one_prevents_the_start(tmp_path):

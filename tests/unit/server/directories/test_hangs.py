@@ -279,7 +279,7 @@ async def test_a_read_of_the_only_directory_fails_at_its_deadline(tmp_path, monk
         assert (await wire.ask(add(7, 0))).rc == 0
         await server.flush()
         for method in ("fetch", "load_entries"):  # with and without the C extension
-            gate(slot.storage, method)
+            gate(slot.storage.loader, method)
         monkeypatch.setattr(directory_reads, "_CHECK_S", 0.001)
         server.reads.of(slot.storage)._timeout_s = 0.01
         assert (await wire.ask(read(7, 0))).rc == ResultCode.ETOOMANYREQUESTS.rc

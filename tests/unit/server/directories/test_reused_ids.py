@@ -102,7 +102,7 @@ async def test_without_evidence_only_a_ledger_with_a_new_node_is_retained(
         await server.directory_manager.bring_online(1, keep_data=True)
         assert await stored(server) == expected
         if recreated:
-            assert server.storage.directories[1].load_last_entry_id(7) == 0  # nothing was deleted
+            assert server.storage.directories[1].loader.load_last_entry_id(7) == 0  # nothing was deleted
 
 
 @pytest.mark.fault("F54")

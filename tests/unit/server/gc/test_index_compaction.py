@@ -20,7 +20,8 @@ from bkctl.server.disk_monitor import DirectoryReport, DirectoryRole, DirectoryS
 from bkctl.server.gc.index_compaction import IndexCompaction
 from bkctl.storage.device.directory_io import DirectoryIo
 from bkctl.storage.device.scheduler import Scheduler
-from bkctl.storage.directory_storage import DirectoryFiles, DirectorySettings, DirectoryStorage
+from bkctl.storage.directory_files import DirectoryFiles, DirectorySettings
+from bkctl.storage.directory_storage import DirectoryStorage
 from bkctl.storage.disk_executor import DiskExecutor
 from bkctl.storage.fs import OsFs
 from bkctl.storage.index import open_indexes

@@ -227,7 +227,7 @@ async def test_a_local_read_error_is_not_taken_for_a_corrupt_entry(tmp_path: Pat
         ledger_id = await w.written(described("a", last=2))
         await w.server.flush()
         w.others.missing.add(("a", 1))
-        w.server.storage.directories[0].load_entries = lambda _: [OSError("EIO")]  # type: ignore[method-assign, assignment, misc]
+        w.server.storage.directories[0].loader.load_entries = lambda _: [OSError("EIO")]  # type: ignore[method-assign, assignment, misc]
         await w.collect()
         assert w.held() == {ledger_id}
 

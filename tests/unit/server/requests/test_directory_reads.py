@@ -35,7 +35,8 @@ class Watched:
 
 def watch(monkeypatch, directory, before):
     for name in ("_reader", "_locations"):
-        monkeypatch.setattr(directory, name, Watched(getattr(directory, name), before))
+        for owner in (directory, directory.loader):
+            monkeypatch.setattr(owner, name, Watched(getattr(owner, name), before))
 
 
 def batch(ledger_id, entry_id):

@@ -58,23 +58,23 @@ def run(disk, fetch):
 
 def test_a_located_fetch_gives_the_same_result_as_a_whole_fetch(disk):
     reads = missed(disk, read(1, 3), v2.BatchReadRequest(0, 1, 1, 9, 4, MIB), read(1, 5))
-    disk.directory._read_ahead.count = 0
-    fetched, fetch = disk.directory.fetch(reads, MIB), disk.directory.prepare_fetch(reads, MIB)
+    disk.directory.loader.read_ahead.count = 0
+    fetched, fetch = disk.directory.loader.fetch(reads, MIB), disk.directory.loader.prepare_fetch(reads, MIB)
     run(disk, fetch)
-    assert disk.directory.finish_fetch(fetch)[:5] == fetched[:5]
+    assert disk.directory.loader.finish_fetch(fetch)[:5] == fetched[:5]
     assert disk.directory.cached_entry(1, 5) == entry_of(1, 5)
     assert fetched[2] == 6
 
 
 def test_the_index_and_closed_logs_are_left_to_a_whole_fetch(disk):
-    assert disk.directory.prepare_fetch(missed(disk, read(1, 2), read(1, 199)), MIB) is None
+    assert disk.directory.loader.prepare_fetch(missed(disk, read(1, 2), read(1, 199)), MIB) is None
     disk.directory.read_cache.discard(entry_key(1, 3), ())
-    assert disk.directory.prepare_fetch(missed(disk, read(1, 2), read(1, 3)), MIB) is None
+    assert disk.directory.loader.prepare_fetch(missed(disk, read(1, 2), read(1, 3)), MIB) is None
 
 
 def test_a_located_fetch_runs_while_another_thread_holds_the_gil(disk):
     pool = disk.directory.read_pool
-    fetches = [disk.directory.prepare_fetch(missed(disk, read(1, n)), MIB) for n in (2, 4)]
+    fetches = [disk.directory.loader.prepare_fetch(missed(disk, read(1, n)), MIB) for n in (2, 4)]
     run(disk, fetches[0])  # the thread has now started, and waits in the queue
     wanted = (ctypes.c_int * 2)(pool.compiled_fd(), select.POLLIN)
     poll = ctypes.PyDLL(None).poll  # keeps the GIL
@@ -86,15 +86,15 @@ def test_a_located_fetch_runs_while_another_thread_holds_the_gil(disk):
 
 def test_a_located_fetch_keeps_a_deleted_log_open_and_caches_nothing_stale(disk):
     reads = missed(disk, read(1, 2))
-    disk.directory.fetch(reads, MIB)  # so that the cache would admit the entry
-    fetch = disk.directory.prepare_fetch(reads, MIB)
+    disk.directory.loader.fetch(reads, MIB)  # so that the cache would admit the entry
+    fetch = disk.directory.loader.prepare_fetch(reads, MIB)
     disk.delete(1)
     disk.compact()
     disk.add(1, *ENTRY_IDS, mark=1)
     disk.flush()
     assert not (disk.current / "0.log").exists()
     run(disk, fetch)
-    assert disk.directory.finish_fetch(fetch)[1].endswith(entry_of(1, 2))
+    assert disk.directory.loader.finish_fetch(fetch)[1].endswith(entry_of(1, 2))
     assert disk.read(1, 2) == entry_of(1, 2, mark=1)
     eventually(lambda: f"{disk.current}/0.log (deleted)" not in open_files())
 
@@ -102,7 +102,7 @@ def test_a_located_fetch_keeps_a_deleted_log_open_and_caches_nothing_stale(disk)
 @pytest.mark.parametrize("fault", ["truncated", "other entry", "read error"])
 def test_a_located_fetch_declines_an_entry_that_it_cannot_read(disk, fault):
     reads = missed(disk, read(1, 2))
-    fetch = disk.directory.prepare_fetch(reads, MIB)
+    fetch = disk.directory.loader.prepare_fetch(reads, MIB)
     with open(disk.current / "0.log", "r+b") as log, open(os.devnull, "wb") as unreadable:
         position = log.read().index(entry_of(1, 2))
         if fault == "truncated":
@@ -112,28 +112,28 @@ def test_a_located_fetch_declines_an_entry_that_it_cannot_read(disk, fault):
         else:
             os.dup2(unreadable.fileno(), disk.directory._reader.open_logs[0].fd)
     run(disk, fetch)
-    assert disk.directory.finish_fetch(fetch)[:5] == (1, b"", 0, 0, reads)
+    assert disk.directory.loader.finish_fetch(fetch)[:5] == (1, b"", 0, 0, reads)
 
 
 def test_a_located_fetch_reports_entries_that_match_no_crc(disk):
     disk.directory.corruption.notify = lambda: None
-    fetch = disk.directory.prepare_fetch(missed(disk, read(1, 2)), MIB)
+    fetch = disk.directory.loader.prepare_fetch(missed(disk, read(1, 2)), MIB)
     run(disk, fetch)
-    assert disk.directory.finish_fetch(fetch)[2] == 1
+    assert disk.directory.loader.finish_fetch(fetch)[2] == 1
     assert disk.directory.corruption.suspect_keys == {entry_key(1, 2)}
 
 
 def test_a_withdrawn_fetch_declines_its_reads(disk):
     """The event loop can receive it before the error that has caused the withdrawal."""
     reads = missed(disk, read(1, 2))
-    fetch = disk.directory.prepare_fetch(reads, MIB)
+    fetch = disk.directory.loader.prepare_fetch(reads, MIB)
     fetch.withdraw()
     run(disk, fetch)
-    assert disk.directory.finish_fetch(fetch)[:5] == (1, b"", 0, 0, reads)
+    assert disk.directory.loader.finish_fetch(fetch)[:5] == (1, b"", 0, 0, reads)
 
 
 def test_a_located_fetch_runs_and_finishes_only_once(disk):
-    fetch = disk.directory.prepare_fetch(missed(disk, read(1, 2)), MIB)
+    fetch = disk.directory.loader.prepare_fetch(missed(disk, read(1, 2)), MIB)
     with pytest.raises(ValueError, match="is not done"):
         fetch.finish()
     run(disk, fetch)
@@ -155,7 +155,7 @@ async def bookie_with_open_logs(home):
         await server.checkpointer.checkpoint()
         for ledger_id, directory in enumerate(server.storage.directories):
             assert (await wire.ask(batch(ledger_id))).rc == 0
-            directory.fetch = None
+            directory.loader.fetch = None
         yield server, wire
         await eventually_async(lambda: not server.listener.memory.held_bytes)
 
@@ -212,7 +212,7 @@ async def test_an_offline_directory_fails_its_queued_job_without_a_denial(tmp_pa
             assert v2.decode_response(await wire.frame()).rc == ResultCode.ETOOMANYREQUESTS.rc
         await asyncio.to_thread(server.storage.close_directory, directory)
         assert not directory.read_pool.busy
-        assert directory.finish_fetch(job.compiled)[2] == 0  # it never read the disk
+        assert directory.loader.finish_fetch(job.compiled)[2] == 0  # it never read the disk
         await eventually_async(lambda: f"{directory.directory}/0.log" not in open_files())
 
 

@@ -181,6 +181,7 @@ class _OnDisk:
 
     def __init__(self) -> None:
         self.io = DirectoryIo(Scheduler(), lambda: 0)
+        self.loader = self
 
     def cached_entry(self, _ledger_id: int, _entry_id: int) -> None:
         return None

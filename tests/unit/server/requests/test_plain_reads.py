@@ -130,7 +130,7 @@ class History:
     async def repair(self, ledger_id, directory):
         """Corrupt an entry, let the caches take it, and replace it as the scrubber does."""
         entry_id = self.chance.randrange(ENTRIES)
-        (location,) = directory.locations([entry_key(ledger_id, entry_id)])
+        (location,) = directory.loader.locations([entry_key(ledger_id, entry_id)])
         if location is not None:
             log_id, position = entry_log.unpack_location(location)
             with open(directory.directory / entry_log.file_name(log_id), "r+b") as file:
@@ -172,8 +172,12 @@ class History:
         directory, reached, resumed = self.server.storage.directory_for(ledger_id), [], threading.Event()
         if self.chance.random() < 0.7:
             directory.read_cache.discard(b"", [ledger_id])
-        steps = [(directory, "fetch"), (directory._locations, "get"), (directory._reader, "read_spans")]
-        steps.append((directory._locations, "packed_records"))
+        steps = [
+            (directory.loader, "fetch"),
+            (directory._locations, "get"),
+            (directory._reader, "read_spans"),
+            (directory._locations, "packed_records"),
+        ]
         (owner, name), before = self.chance.choice(steps), self.chance.random() < 0.5
         step = getattr(owner, name)
 
@@ -335,12 +339,12 @@ def test_a_v3_response_is_that_of_protobuf(disk, ids, txn_id, lac):
 def test_a_sequential_reader_gets_read_ahead_without_the_index(disk, monkeypatch, ahead, fetches):
     disk.add(1, *range(250))
     disk.flush()
-    disk.directory._read_ahead.count = ahead
+    disk.directory.loader.read_ahead.count = ahead
     monkeypatch.setattr(LocationsIndex, "get", lambda _, keys: [None] * len(keys))
     for entry_id in range(250):
         response, missed = serve(disk, read(1, entry_id).encode())
         fetches -= len(missed)
-        assert (response or disk.directory.fetch(missed, MIB)[1]).endswith(entry_of(1, entry_id))
+        assert (response or disk.directory.loader.fetch(missed, MIB)[1]).endswith(entry_of(1, entry_id))
     assert fetches == 0
 
 
@@ -363,7 +367,7 @@ def test_single_reads_of_a_stripe_cause_no_lookup_of_other_entries(disk, monkeyp
     monkeypatch.setattr(LocationsIndex, "get", None)
     for start in range(0, 200, 25):
         _, missed = serve(disk, b"".join(read(1, n).encode() for n in stripe[start : start + 25]))
-        assert disk.directory.fetch(missed, MIB)[2] == 25
+        assert disk.directory.loader.fetch(missed, MIB)[2] == 25
 
 
 @pytest.mark.parametrize("stride", [1, 3])
@@ -371,12 +375,12 @@ def test_a_sequential_reader_of_cold_entries_needs_one_scan_and_no_lookup(disk, 
     disk.add(1, *range(240))
     disk.flush()
     disk.directory.read_cache.discard(b"", [1])
-    disk.directory._read_ahead.count = 0
+    disk.directory.loader.read_ahead.count = 0
     monkeypatch.setattr(LocationsIndex, "get", None)
     for first in range(0, 240, 120):
         entry_ids = range(first, first + 120, stride)
         _, missed = serve(disk, b"".join(read(1, entry_id).encode() for entry_id in entry_ids))
-        bodies = v2.unpack_records(disk.directory.fetch(missed, MIB)[1])
+        bodies = v2.unpack_records(disk.directory.loader.fetch(missed, MIB)[1])
         assert [*map(entries_in, bodies)] == [[((1, n), entry_of(1, n))] for n in entry_ids]
         monkeypatch.setattr(LocationsIndex, "packed_records", None)
 
@@ -397,8 +401,10 @@ def test_a_faulty_scan_hides_no_entry_and_caches_no_stale_location(disk, monkeyp
 
     monkeypatch.setattr(directory._locations, "packed_records", faulty_scan)
     _, missed = serve(disk, v2.BatchReadRequest(0, 1, 0, 0, 60, MIB).encode())
-    assert directory.fetch(missed, MIB)[2] == 50
-    assert directory.read_cache.consecutive_locations(1, 0, 1) == directory.locations([entry_key(1, 0)])
+    assert directory.loader.fetch(missed, MIB)[2] == 50
+    assert directory.read_cache.consecutive_locations(1, 0, 1) == directory.loader.locations(
+        [entry_key(1, 0)]
+    )
 
 
 def test_a_range_that_exceeds_the_cache_is_mostly_cached_when_it_is_read_again(tmp_path):
@@ -411,7 +417,7 @@ def test_a_range_that_exceeds_the_cache_is_mostly_cached_when_it_is_read_again(t
             misses = 0
             for first in range(0, 1800, 60):
                 _, missed = serve(disk, b"".join(read(1, n).encode() for n in range(first, first + 60, 3)))
-                misses += disk.directory.fetch(missed, MIB)[2] if missed else 0
+                misses += disk.directory.loader.fetch(missed, MIB)[2] if missed else 0
         assert 60 <= misses < 200
 
 
@@ -419,13 +425,13 @@ def test_an_entry_is_cached_from_its_second_fetch_on_unless_the_first_was_long_a
     def read_all(entry_ids):
         for entry_id in entry_ids:
             _, missed = serve(disk, read(1, entry_id).encode())
-            assert not missed or disk.directory.fetch(missed, MIB)[2] == 1
+            assert not missed or disk.directory.loader.fetch(missed, MIB)[2] == 1
         return sum(disk.directory.cached_entry(1, entry_id) is not None for entry_id in entry_ids)
 
     for first in range(0, 2500, 250):
         disk.add(1, *range(first, first + 250))
         disk.flush()
-    disk.directory._read_ahead.count = 0
+    disk.directory.loader.read_ahead.count = 0
     assert read_all(range(200)) < 5  # the filter has false positives
     assert read_all(range(100)) == 100
     assert read_all(range(200, 2500)) < 2300 / 16
@@ -441,7 +447,7 @@ def test_a_fetch_reports_entries_that_match_no_crc(disk):
     disk.directory.corruption.notify = lambda: None
     disk.directory.corruption.ignore_mismatches(2)
     _, missed = serve(disk, v2.BatchReadRequest(0, 1, 0, 0, 2, MIB).encode() + read(2, 1).encode())
-    assert disk.directory.fetch(missed, MIB)[2] == 3
+    assert disk.directory.loader.fetch(missed, MIB)[2] == 3
     assert disk.directory.corruption.suspect_keys == {entry_key(1, 1)}
 
 
@@ -466,13 +472,13 @@ def test_corrupt_frames_and_logs_never_yield_another_entry(disk, monkeypatch):
         batch = v2.BatchReadRequest(0, *ids, 0, chance.choice([2, 8, 1024]), 10_000)
         frame = [v3.encode(v3_read(1, *ids)), read(*ids).encode(), batch.encode()][number % 3]
         responses, missed = serve(disk, corrupt(frame) * chance.choice([1] * 20 + [300]), version2=number % 3)
-        responses += disk.directory.fetch(missed, chance.choice([0, 5000, MIB]))[1]
+        responses += disk.directory.loader.fetch(missed, chance.choice([0, 5000, MIB]))[1]
         for body in v2.unpack_records(responses):
             served += 1
             assert all(found.startswith(entry_key(*ids)) for ids, found in entries_in(body))
     assert served > 300
     with pytest.raises(ValueError, match="not a read from serve_reads"):
-        disk.directory.fetch([bytes(80)], MIB)
+        disk.directory.loader.fetch([bytes(80)], MIB)
 
 
 async def test_nothing_more_is_fetched_for_a_peer_that_does_not_read(tmp_path):

@@ -42,9 +42,9 @@ class SlowDisk:
     def __init__(self, directory, latency_s):
         self.latency_s = latency_s
         self.running = 0
-        self._fetch, self._is_warm = directory.fetch, False
+        self._fetch, self._is_warm = directory.loader.fetch, False
         self._directory = directory
-        directory.fetch, directory.read_pool.enqueue = self.fetch, self.enqueue
+        directory.loader.fetch, directory.read_pool.enqueue = self.fetch, self.enqueue
         loop = asyncio.get_running_loop()
         run = loop.run_in_executor
         loop.run_in_executor = lambda pool, *call: (

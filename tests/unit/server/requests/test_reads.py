@@ -25,6 +25,7 @@ class _FlushedMeanwhile:
     def __init__(self) -> None:
         self.read_pool = InlineExecutor()
         self.io = DirectoryIo(Scheduler(), lambda: 0)
+        self.loader = self
         self._cache = {(7, 0): ENTRY}
 
     def cached_last_entry(self, _ledger_id: int) -> int:

@@ -83,7 +83,7 @@ class Node:
 
     def place_of(self, ledger_id: int, entry_id: int) -> tuple[Path, int]:
         directory = self.server.storage.directory_for(ledger_id)
-        (location,) = directory.locations([entry_key(ledger_id, entry_id)])
+        (location,) = directory.loader.locations([entry_key(ledger_id, entry_id)])
         assert location is not None
         log_id, position = unpack_location(location)
         return directory.directory / file_name(log_id), position

@@ -141,7 +141,7 @@ async def test_the_entries_of_a_missing_or_truncated_log_are_restored(
 async def test_a_wrong_location_and_a_lost_index_entry_are_repaired(tmp_path: Path) -> None:
     async with running_pair(tmp_path) as pair:
         entries, directory = await pair.write(1), pair.one.server.storage.directories[0]
-        directory._locations.put([entry_key(1, 3)], directory.locations([entry_key(1, 4)]))  # type: ignore[arg-type]
+        directory._locations.put([entry_key(1, 3)], directory.loader.locations([entry_key(1, 4)]))  # type: ignore[arg-type]
         forget_location(pair.one, 1, 9)
         assert (await pair.one.scrub()).repaired_entries == 2
         assert await pair.one.entries(1, 20) == entries
@@ -155,7 +155,7 @@ async def test_entries_that_were_stored_again_are_verified_at_their_new_location
         await node.server.flush()
         assert (await node.scrub()).corrupt_entries == 0
         directory = node.server.storage.directories[0]
-        (location,) = directory.locations([entry_key(1, 50)])
+        (location,) = directory.loader.locations([entry_key(1, 50)])
         assert location is not None
         directory._locations.put([entry_key(1, 50)], [location + 1])
         assert (await node.scrub()).repaired_entries == 1
@@ -222,12 +222,12 @@ async def test_corruption_that_a_read_meets_is_repaired_with_the_rest_of_its_log
     async with running_pair(tmp_path) as pair:
         entries, node = await pair.write(1, 250), pair.one
         directory = node.server.storage.directories[0]
-        directory.load_entries([(1, 249)])
+        directory.loader.load_entries([(1, 249)])
         node.flip(1, 3, LEDGER_ID if how == "ids" else PAYLOAD), node.flip(1, 200)
         if how == "batch":
-            directory.load_records(1, 0, 10, 1 << 20)
+            directory.loader.load_records(1, 0, 10, 1 << 20)
         elif how == "disk":
-            directory.load_entries([(1, 3)])
+            directory.loader.load_entries([(1, 3)])
         else:
             assert (await node.read(1, 3)).rc == (ResultCode.EIO.rc if how == "ids" else 0)
         await eventually_async(lambda: node.scrubber.status().repaired_entries == 2)
@@ -288,7 +288,7 @@ async def test_a_repair_waits_for_a_bookie_that_is_down_and_the_entry_is_never_d
         await node.restart()
         assert (await node.read(1, 9)).rc == ResultCode.EIO.rc
         with pytest.raises(Exception, match="the index has lost it"):
-            node.server.storage.directories[0].load_records(1, 9, 5, 1 << 20)
+            node.server.storage.directories[0].loader.load_records(1, 9, 5, 1 << 20)
         await pair.other.start()
         await eventually_async(lambda: node.scrubber.status().repaired_entries)
         assert await node.entries(1, 20) == entries

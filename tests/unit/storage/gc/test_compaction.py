@@ -235,7 +235,7 @@ def test_a_compaction_does_not_undo_a_concurrent_add_or_deletion(mixed: Disk) ->
     run_to_end(mixed.collector.compact([0, 1]))
     assert once.is_set()
     assert mixed.read(1, 0) == entry_of(1, 0, mark=7)
-    assert mixed.directory.locations([entry_key(2, n) for n in range(14)]) == [None] * 14
+    assert mixed.directory.loader.locations([entry_key(2, n) for n in range(14)]) == [None] * 14
     mixed.compact()
     assert [mixed.read(1, n) for n in range(14)] == [entry_of(1, n, 0 if n else 7) for n in range(14)]
 
@@ -306,7 +306,7 @@ def test_a_read_succeeds_if_a_compaction_deletes_its_log_after_the_lookup(mixed:
         return windows(*parts)  # type: ignore[arg-type]
 
     mixed.directory._reader.read_windows = late  # type: ignore[method-assign, assignment]
-    assert mixed.directory.load_entries([(1, 0)]) == [entry_of(1, 0)]
+    assert mixed.directory.loader.load_entries([(1, 0)]) == [entry_of(1, 0)]
 
 
 def test_small_logs_are_merged_on_request_and_only_once(disk: Disk, tmp_path: Path) -> None:
@@ -393,7 +393,7 @@ def digested(request: pytest.FixtureRequest, disk: Disk) -> Disk:
 
 
 def place_of(disk: Disk, entry_id: int) -> tuple[int, int]:
-    (location,) = disk.directory.locations([entry_key(1, entry_id)])
+    (location,) = disk.directory.loader.locations([entry_key(1, entry_id)])
     assert location is not None
     return fmt.unpack_location(location)
 

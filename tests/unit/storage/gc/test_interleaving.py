@@ -116,7 +116,7 @@ def test_the_new_log_holds_nothing_from_a_source_that_is_kept(model):
     assert sum(trusted_ledgers_map(disk.fs, path).values()) == done.copied_bytes
     with open_log(disk.fs, path) as (read, size_bytes):
         for records in scan_log(read, size_bytes):
-            locations = disk.directory.locate(records.ledger_ids, records.entry_ids)
+            locations = disk.directory.loader.locate(records.ledger_ids, records.entry_ids)
             assert records.are_at(done.log_id, locations).all()
 
 

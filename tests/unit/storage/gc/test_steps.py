@@ -81,8 +81,8 @@ def test_steps_are_bounded_and_synced_and_ledgers_are_joined(tmp_path, seed):
         assert (copied, disk.logs()) == ((ledgers - 1) * entries, [1])
         for ledger_id in range(1, ledgers):
             wanted = [(ledger_id, entry_id) for entry_id in range(entries)]
-            assert disk.directory.load_entries(wanted) == [entry_of(*ids) for ids in wanted]
-            locations = disk.directory.locations([entry_key(*ids) for ids in wanted])
+            assert disk.directory.loader.load_entries(wanted) == [entry_of(*ids) for ids in wanted]
+            locations = disk.directory.loader.locations([entry_key(*ids) for ids in wanted])
             seeks = np.count_nonzero(np.diff(locations) != RECORD_BYTES)
             assert seeks <= copied * RECORD_BYTES // (sort_bytes - BATCH_BYTES)
 

@@ -54,15 +54,17 @@ class World:
 
     def usages(self):
         run_to_end(self.collector.refresh(self.storage.closed_log_ids()))
-        return self.collector.usage.logs | usage_of_open_logs(self.storage.open_ledger_bytes(), self.storage)
+        return self.collector.usage.logs | usage_of_open_logs(
+            self.storage.flusher.open_ledger_bytes(), self.storage
+        )
 
     def check_estimate(self):
         estimated = Counter({i: usage.live_bytes // RECORD_BYTES for i, usage in self.usages().items()})
-        locations = self.storage.locations([entry_key(*each) for each in self.entries])
+        locations = self.storage.loader.locations([entry_key(*each) for each in self.entries])
         assert estimated == Counter(location >> 32 for location in locations)
 
     def check_collection(self):
-        self.storage.closed_log_ids(ending=self.storage.open_ledger_bytes())
+        self.storage.closed_log_ids(ending=self.storage.flusher.open_ledger_bytes())
         self.usages()
         delete_dead(self.collector)
         compact_all(self.collector, 1, 4096)

@@ -188,10 +188,10 @@ def test_a_replay_looks_up_new_entries_without_a_crc_together(tmp_path):
         storage.open()
         directory = storage.directory_for(1)
         directory.create_ledger(1, b"key")
-        with patch.object(directory, "locations", wraps=directory.locations) as lookups:
+        with patch.object(directory.loader, "locations", wraps=directory.loader.locations) as lookups:
             storage.replay(records)
         assert lookups.call_count == 1
-        assert directory.load_entry_ids(1).tolist() == list(range(50))
+        assert directory.loader.load_entry_ids(1).tolist() == list(range(50))
 
 
 def test_a_locked_index_names_the_process_that_holds_it(opened, tmp_path):

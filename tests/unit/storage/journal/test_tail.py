@@ -266,7 +266,7 @@ def test_a_recovery_add_that_remains_in_doubt_replaces_no_entry(tmp_path: Path, 
         if flushed:
             storage.flush_all()
         directory = storage.directory_for(7)
-        return directory.cached_entry(7, 5) or directory.load_entries([(7, 5)])[0]
+        return directory.cached_entry(7, 5) or directory.loader.load_entries([(7, 5)])[0]
 
     try:
         assert stored_after(original) == original[4:]
