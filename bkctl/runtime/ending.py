@@ -95,12 +95,10 @@ class Ending:
             self._waiters -= 1
             self._set_limit()
 
-    async def run(self, *steps: Step, finish: Step | None = None) -> None:
-        """Start the end and wait for it. A caller that passes `finish` receives `error`."""
-        self.start(*steps, finish=finish)
+    async def run(self, *steps: Step) -> None:
+        """Start an end without a `finish`, and wait for it."""
+        self.start(*steps)
         await self.wait()
-        if finish is not None and self.error is not None:
-            raise self.error
 
     def hurry(self) -> None:
         """Apply the time limit to `finish` although a caller waits. This may precede `start`."""

@@ -28,24 +28,26 @@ async def test_every_step_runs_once_and_in_time_whatever_the_callers_do() -> Non
         finish, *steps = [
             partial(_step, seen, n, rng.choice([0, 1, 1000]), fails=rng.random() < 0.3) for n in range(4)
         ]
-        callers = [asyncio.create_task(ending.run(*steps, finish=finish)) for _ in range(2)]
+        ending.start(*steps, finish=finish)
+        callers = [asyncio.create_task(ending.run(*steps)) for _ in range(2)]
         await asyncio.sleep(rng.uniform(0.1, 3))
         for action in rng.choice([[ending.hurry], [ending.interrupt], [each.cancel for each in callers]]):
             action()
         await asyncio.sleep(started_s + 4 * LIMIT_S + 4 - loop.time())
         assert (ending.done, seen) == (True, [0, 1, 2, 3]), seed
         for outcome in await asyncio.gather(*callers, return_exceptions=True):
-            assert outcome is ending.error or isinstance(outcome, asyncio.CancelledError), seed
+            assert outcome is None or isinstance(outcome, asyncio.CancelledError), seed
 
 
 @pytest.mark.instant
-async def test_an_awaited_finish_is_limited_only_after_hurry() -> None:
-    finish = partial(asyncio.sleep, 5 * LIMIT_S)
-    await Ending("it", LIMIT_S).run(finish=finish)
-    hurried = Ending("it", LIMIT_S)
-    hurried.hurry()
-    with pytest.raises(ClientClosedError, match="before its close had finished"):
-        await hurried.run(finish=finish)
+@pytest.mark.parametrize("is_hurried", [False, True])
+async def test_an_awaited_finish_is_limited_only_after_hurry(is_hurried: bool) -> None:
+    ending = Ending("it", LIMIT_S)
+    if is_hurried:
+        ending.hurry()
+    ending.start(finish=partial(asyncio.sleep, 5 * LIMIT_S))
+    await ending.wait()
+    assert isinstance(ending.error, ClientClosedError) if is_hurried else ending.error is None
 
 
 @pytest.mark.parametrize("iterations", range(8))
