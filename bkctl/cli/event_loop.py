@@ -67,12 +67,11 @@ class _CommandLoop:
                 self.close()
 
     def _find_sessions(self) -> "SessionCache | None":
-        import asyncio
-
         from bkctl.metadata.session_cache import SessionCache
+        from bkctl.runtime.tasks import running_loop
 
         # Another thread can inherit the context, and run a loop of its own.
-        if self._runner is None or asyncio._get_running_loop() is not self._runner.get_loop():
+        if self._runner is None or running_loop() is not self._runner.get_loop():
             return None
         if self._sessions is None:
             self._sessions = SessionCache()

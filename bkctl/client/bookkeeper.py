@@ -58,7 +58,7 @@ from bkctl.metadata.retry import STORE_UNAVAILABLE
 from bkctl.metadata.store import MetadataStore
 from bkctl.quorum.schedule import RoundRobinSchedule
 from bkctl.runtime.ending import Ending, at_exit, twin, when_dropped
-from bkctl.runtime.tasks import cancel, run_all, together
+from bkctl.runtime.tasks import cancel, run_all, running_loop, together
 from bkctl.runtime.timestamps import now_ms
 from bkctl.types import (
     BookieId,
@@ -668,7 +668,7 @@ class BookKeeper:
             raise ClientClosedError("the client is closed")
 
     def _require_own_loop(self) -> None:
-        if asyncio._get_running_loop() not in (self._loop, None):
+        if running_loop() not in (self._loop, None):
             kind = ClientClosedError if self._loop.is_closed() else IllegalOperationError
             raise kind(
                 "the client belongs to another event loop, such as that of an earlier asyncio.run(); "

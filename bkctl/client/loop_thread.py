@@ -11,6 +11,7 @@ from typing import Any, TypeVar
 
 from bkctl.errors import ClientClosedError, IllegalOperationError
 from bkctl.runtime.ending import close_all, process_is_ending, rush, twin, when_dropped
+from bkctl.runtime.tasks import running_loop
 from bkctl.runtime.threads import try_start
 
 _CANCEL_AGAIN_S = 1  # a cancelled task may wait again while it cleans up
@@ -105,7 +106,7 @@ class LoopThread:
 
     def _is_current(self) -> bool:
         """Return whether the caller runs inside the loop, as a callback or a finalizer."""
-        return threading.current_thread() is self._thread or asyncio._get_running_loop() is self._loop
+        return threading.current_thread() is self._thread or running_loop() is self._loop
 
     def stop(self) -> None:
         """Cancel the running calls and stop the thread. Do nothing if the thread can no longer run."""

@@ -19,6 +19,7 @@ from typing import TypeVar
 
 from bkctl.errors import BkctlError, ClientClosedError
 from bkctl.runtime import running_time
+from bkctl.runtime.tasks import running_loop
 from bkctl.runtime.threads import try_start
 
 T = TypeVar("T")
@@ -150,7 +151,8 @@ class Ending:
         return asyncio.CancelledError() if work.cancelled() else work.exception()
 
     def _current_limit_s(self) -> float | None:
-        if self._work is None or self._work.get_loop() is not asyncio._get_running_loop():
+        # No timer can start if the garbage collector ends a `wait` after its loop has stopped.
+        if self._work is None or self._work.get_loop() is not running_loop():
             return None
         if self._work.get_loop() in _rushed_loops:
             return _RUSHED_S
@@ -318,7 +320,7 @@ class _LoopExit:
         try:
             yield
         finally:
-            if asyncio._get_running_loop() is self._loop and self not in _inherited:
+            if running_loop() is self._loop and self not in _inherited:
                 await close_all()
                 _exits.pop(self._loop, None)
 

@@ -12,6 +12,14 @@ U = TypeVar("U")
 V = TypeVar("V")
 
 
+def running_loop() -> asyncio.AbstractEventLoop | None:
+    """Return the event loop that runs on this thread, if any."""
+    try:
+        return asyncio.get_running_loop()
+    except RuntimeError:
+        return None
+
+
 async def cancel(tasks: Iterable["asyncio.Future[Any] | None"]) -> None:
     """Cancel the tasks, skipping None, and wait until all have finished. Their exceptions are discarded."""
     started = [task for task in tasks if task is not None]
