@@ -235,6 +235,7 @@ def when_dropped(
     loop, key, pid = loop or asyncio.get_running_loop(), object(), os.getpid()
     if loop not in _watched:
         _forget_closed_loops()
+        _track_collections()
     watched = _watched.setdefault(loop, {})
 
     def dropped(_: object) -> None:
@@ -248,16 +249,23 @@ def when_dropped(
 
 
 _watched: dict[asyncio.AbstractEventLoop, dict[object, object]] = {}
+_gc_phases = OrderedDict.fromkeys(("start", "stop"))  # the last key is the garbage collector's current phase
 
-# The collector moves its current phase to the end. A callback in Python could swallow a KeyboardInterrupt.
-_collector_phases = OrderedDict.fromkeys(("start", "stop"))
-gc.callbacks.append(_collector_phases.move_to_end)  # type: ignore[arg-type]  # its second argument is true
+
+def _track_collections() -> None:
+    """Keep `_gc_phases` current, with a built-in callback, since one in Python could swallow a Ctrl-C."""
+    record: Callable[..., None] = _gc_phases.move_to_end  # the second argument, a non-empty dict, means true
+    if record not in gc.callbacks:
+        gc.callbacks.append(record)
 
 
 def _after_collection(callback: Callable[[], object]) -> None:
-    """Call `callback` once no thread collects garbage, because a `__del__` may still use the handle."""
+    """Call `callback` once no thread collects garbage, so that a `__del__` can still use its handles.
+
+    In a reference cycle, Python reports a handle as garbage before it calls the `__del__` of its owner.
+    """
     try:
-        is_collecting = next(reversed(_collector_phases)) == "start"
+        is_collecting = next(reversed(_gc_phases)) == "start"
     except RuntimeError:  # the phase has just changed
         is_collecting = True
     if is_collecting:
