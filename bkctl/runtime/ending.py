@@ -1,6 +1,18 @@
 """The one way in which writers, readers, locks, namespaces and clients end.
 
-`Ending` runs the end of one object. `when_dropped` and `at_exit` start it for a program that does not.
+Each has an `Ending`, which passes through these states once and never returns to an earlier one:
+
+1. Open, until `start`. The object calls that when it is closed or fails. If the program does not close it,
+   `when_dropped` and `at_exit` do so once it is garbage, or once its event loop or the interpreter ends.
+2. Finishing, if `start` was given a `finish`: the orderly part, such as storing the pending entries. It has
+   no time limit while a caller is in `wait`. Without a caller, or after `hurry`, it has `limit_s`, and then
+   as long as `is_progressing` returns true. The limit and `interrupt` cancel it.
+3. Cleaning up, whatever became of `finish`. All `steps` run in order, each within `limit_s`, and their errors
+   are logged. A step must be repeatable, because it starts again if the loop's shutdown cancels it.
+4. Done, after the last step. `wait` returns.
+
+Cancelling a caller changes no state. After `rush`, which a Ctrl-C during an end calls, `finish` and each step
+have half a second. "Threads, fork and closing" in docs/library/ledgers.md lists the resulting guarantees.
 """
 
 import asyncio
@@ -35,15 +47,7 @@ _rushed_loops: weakref.WeakSet[asyncio.AbstractEventLoop] = weakref.WeakSet()
 
 
 class Ending:
-    """Ends one object once, in a task that no cancellation interrupts, not even that of `asyncio.run`.
-
-    An end has two parts:
-
-    1. The optional `finish` is the orderly part, such as storing the pending entries. It has no time limit
-       while a caller waits for it. Without a caller, or after `hurry`, it has `limit_s`, and then as long as
-       `is_progressing` returns true.
-    2. The `steps` always follow, in order, whatever became of the earlier ones. Each has `limit_s`, and its
-       errors are logged. A step must be repeatable, because it starts again if a shutdown cancels it.
+    """Runs the end of one object.
 
     `name` describes the object in messages. `limit_s` is None if all steps have their own limits.
 
@@ -191,10 +195,13 @@ async def _call(step: Step) -> None:
 
 
 class _EndingTask(asyncio.Task[None]):
-    """A task that only the shutdown of its event loop tries to cancel. The shutdown then waits for it."""
+    """A task that cannot be cancelled, so that `asyncio.run` waits for an end that has started (I34).
+
+    Catching CancelledError would not suffice, because a task that is cancelled before it starts never runs.
+    """
 
     def cancel(self, msg: object = None) -> bool:
-        if isinstance(sys.exception(), KeyboardInterrupt):
+        if isinstance(sys.exception(), KeyboardInterrupt):  # `asyncio.run` shuts down after a second Ctrl-C
             self.get_loop().call_soon(rush)
         return False
 
@@ -217,8 +224,9 @@ def _endings_of_this_loop() -> list[Ending]:
 def twin(original: T) -> T:
     """Return a second object that shares all attributes with `original`.
 
-    Timers, connections and threads keep an object alive. If they refer to one twin and the program holds the
-    other, `when_dropped` can watch the latter, and no call has to be forwarded.
+    A dropped writer, reader or client must end, although its own timers, connections and threads keep it
+    alive. They refer to one twin, and `when_dropped` watches the other, which only the program holds. Unlike
+    a wrapper, a twin has the public class and forwards no calls.
     """
     other = object.__new__(type(original))
     other.__dict__ = original.__dict__
