@@ -8,7 +8,7 @@ from functools import partial
 import pytest
 
 from bkctl.errors import ClientClosedError, WriteError
-from bkctl.runtime.ending import Ending, at_exit, twin, when_dropped
+from bkctl.runtime.ending import Ending, at_exit, when_dropped
 
 LIMIT_S = 10
 
@@ -50,7 +50,7 @@ async def test_an_awaited_finish_is_limited_only_after_hurry(is_hurried: bool) -
     assert isinstance(ending.error, ClientClosedError) if is_hurried else ending.error is None
 
 
-@pytest.mark.parametrize("iterations", range(8))
+@pytest.mark.parametrize("iterations", range(9))
 def test_the_shutdown_of_the_loop_lets_every_step_complete(iterations: int) -> None:
     completed = []
 
@@ -62,7 +62,8 @@ def test_the_shutdown_of_the_loop_lets_every_step_complete(iterations: int) -> N
         at_exit(partial(step, "client"))
         at_exit(partial(step, "withdrawn"))()
         at_exit(partial(step, "namespace"))
-        Ending("it", None).start(partial(step, "first"), partial(step, "second"))
+        steps = partial(step, "first"), partial(step, "second")
+        asyncio.get_running_loop().call_soon(Ending("it", None).start, *steps)  # as for a dropped handle
         for _ in range(iterations):
             await asyncio.sleep(0)
 
@@ -81,18 +82,6 @@ def test_a_step_that_meets_system_exit_is_repeated() -> None:
     with pytest.raises(SystemExit):
         asyncio.run(Ending("it", None).run(step))
     assert attempts == [0, 1]
-
-
-async def test_a_twin_shares_the_state_but_not_the_lifetime() -> None:
-    inner = asyncio.Event()
-    handle = twin(inner)
-    handle.set()
-    when_dropped(handle, inner.clear)
-    await asyncio.sleep(0)
-    assert inner.is_set()
-    del handle
-    await asyncio.sleep(0)
-    assert not inner.is_set()
 
 
 async def test_a_finalizer_in_a_cycle_can_still_use_a_dropped_handle() -> None:
