@@ -6,6 +6,7 @@ Each connection gets a supervisor, which is the parent of the bkctl process. The
 pid and later the exit code, delivers the proxy's signals, and kills the process if the proxy is killed.
 """
 
+import atexit
 import gc
 import importlib
 import marshal
@@ -18,6 +19,7 @@ import sys
 import tempfile
 import threading
 from contextlib import suppress
+from typing import NoReturn
 
 import bkctl
 from bkctl.__main__ import main
@@ -119,7 +121,22 @@ def _serve(listener: socket.socket) -> None:
     sys.argv = ["bkctl", *arguments]
 
 
+def _exit(code: int) -> NoReturn:
+    """Exit like the interpreter, but without freeing the preloaded modules, which costs more than a command.
+
+    The interpreter's own shutdown still runs if a daemon thread or unwritten output could make it fail.
+    """
+    threading._shutdown()
+    atexit._run_exitfuncs()
+    if threading.active_count() == 1:
+        with suppress(OSError, ValueError):
+            sys.stdout.flush()
+            sys.stderr.flush()
+            os._exit(code)
+    sys.exit(code)
+
+
 if __name__ == "__main__":
     _serve(socket.socket(fileno=int(sys.argv[1])))
     os.nice = lambda _increment: 0  # at its low priority, autorecovery would starve on a busy machine
-    sys.exit(main())
+    _exit(main())
