@@ -65,8 +65,7 @@ def _no_floor() -> Iterator[None]:
         yield
 
 
-@contextmanager
-def _acks_while_changing() -> Iterator[None]:
+def _acks_while_changing() -> AbstractContextManager[None]:
     def stored(self: LedgerAdds, bookie_id: object, first: int, last: int) -> object:
         self._pending.store(bookie_id, first, last)  # type: ignore[arg-type]
         if self.state not in (WriterState.OPEN, WriterState.CHANGING):
@@ -78,8 +77,7 @@ def _acks_while_changing() -> Iterator[None]:
             self._confirm(acked.last_entry_id)
         return [acked]
 
-    with patch.object(LedgerAdds, "stored", stored):
-        yield
+    return patch.object(LedgerAdds, "stored", stored)
 
 
 def _drains_between_resets() -> AbstractContextManager[None]:
@@ -88,8 +86,7 @@ def _drains_between_resets() -> AbstractContextManager[None]:
     return edited(LedgerAdds, "_move_to", ("self._pending.replace(ensemble, resend)", one_by_one))
 
 
-@contextmanager
-def _negative_before_durable() -> Iterator[None]:
+def _negative_before_durable() -> AbstractContextManager[None]:
     fence = Bookie.fence
 
     def hasty(self: Bookie, ledger_id: int, key: bytes, then: Callable[[], None]) -> object:
@@ -97,12 +94,10 @@ def _negative_before_durable() -> Iterator[None]:
         then()
         return descriptor
 
-    with patch.object(Bookie, "fence", hasty):
-        yield
+    return patch.object(Bookie, "fence", hasty)
 
 
-@contextmanager
-def _fence_without_key() -> Iterator[None]:
+def _fence_without_key() -> AbstractContextManager[None]:
     journal = Bookie._journal
 
     def keyless(self: Bookie, descriptor: Any, parts: Any, token: Any, **named: Any) -> None:
@@ -111,29 +106,23 @@ def _fence_without_key() -> Iterator[None]:
         else:
             journal(self, descriptor, parts, token, **named)
 
-    with patch.object(Bookie, "_journal", keyless):
-        yield
+    return patch.object(Bookie, "_journal", keyless)
 
 
-@contextmanager
-def _one_negative_suffices() -> Iterator[None]:
-    with patch.object(RoundRobinSchedule, "entry_coverage", 1):
-        yield
+def _one_negative_suffices() -> AbstractContextManager[None]:
+    return patch.object(RoundRobinSchedule, "entry_coverage", 1)
 
 
-@contextmanager
-def _acks_before_sync() -> Iterator[None]:
+def _acks_before_sync() -> AbstractContextManager[None]:
     append = SimJournal.append
 
     def early(self: SimJournal, parts: Any, token: Any, **named: Any) -> None:
         append(self, parts, token, **{**named, "deferred": True})
 
-    with patch.object(SimJournal, "append", early):
-        yield
+    return patch.object(SimJournal, "append", early)
 
 
-@contextmanager
-def _lac_not_frozen() -> Iterator[None]:
+def _lac_not_frozen() -> AbstractContextManager[None]:
     rewrite = LedgerRecovery._rewrite
 
     def advancing(self: LedgerRecovery, entry_id: EntryId, body: bytes) -> object:
@@ -143,32 +132,26 @@ def _lac_not_frozen() -> Iterator[None]:
         finally:
             self._frozen_lac = frozen
 
-    with patch.object(LedgerRecovery, "_rewrite", advancing):
-        yield
+    return patch.object(LedgerRecovery, "_rewrite", advancing)
 
 
-@contextmanager
-def _coverage_counted() -> Iterator[None]:
+def _coverage_counted() -> AbstractContextManager[None]:
     def covers(self: RoundRobinSchedule, responded: object) -> bool:
         return len(responded) >= self.write_quorum_size - self.ack_quorum_size + 1  # type: ignore[arg-type]
 
-    with patch.object(RoundRobinSchedule, "covers_ensemble", covers):
-        yield
+    return patch.object(RoundRobinSchedule, "covers_ensemble", covers)
 
 
-@contextmanager
-def _any_error_is_negative() -> Iterator[None]:
+def _any_error_is_negative() -> AbstractContextManager[None]:
     failed = RecoveryRead.failed
 
     def read_failed(self: RecoveryRead, index: object, _error: object) -> None:
         failed(self, index, NoSuchEntryError("treated as a negative response"))  # type: ignore[arg-type]
 
-    with patch.object(RecoveryRead, "failed", read_failed):
-        yield
+    return patch.object(RecoveryRead, "failed", read_failed)
 
 
-@contextmanager
-def _close_overwrites() -> Iterator[None]:
+def _close_overwrites() -> AbstractContextManager[None]:
     conflict = MetadataUpdate.conflict
 
     def overwrite(self: MetadataUpdate, current: object) -> object:
@@ -179,32 +162,27 @@ def _close_overwrites() -> Iterator[None]:
                 return WriteMetadata(wanted, current.version)  # type: ignore[attr-defined]
         return conflict(self, current)  # type: ignore[arg-type]
 
-    with patch.object(MetadataUpdate, "conflict", overwrite):
-        yield
+    return patch.object(MetadataUpdate, "conflict", overwrite)
 
 
-@contextmanager
-def _keeps_acks_of_replaced() -> Iterator[None]:
+def _keeps_acks_of_replaced() -> AbstractContextManager[None]:
     replace = PendingAdds.replace
 
     def keeping(self: PendingAdds, ensemble: object, resend: object) -> object:
         with patch.object(type(self.acks), "reset", lambda _self, _index: None):
             return replace(self, ensemble, resend)  # type: ignore[arg-type]
 
-    with patch.object(PendingAdds, "replace", keeping):
-        yield
+    return patch.object(PendingAdds, "replace", keeping)
 
 
-@contextmanager
-def _fence_not_atomic() -> Iterator[None]:
+def _fence_not_atomic() -> AbstractContextManager[None]:
     """Two handles of one ledger have separate locks, so that adds in flight bypass the fence."""
 
     def read(self: BookieNode, ledger_id: int, entry_id: int, key: bytes, response: Any) -> None:
         self.world.after(self.sync_delay(), lambda: response(self.read(ledger_id, entry_id)))
         self.world.after(4 * self.sync_delay(), lambda: self.bookie.fence(ledger_id, key, lambda: None))
 
-    with patch.object(BookieNode, "fencing_read", read):
-        yield
+    return patch.object(BookieNode, "fencing_read", read)
 
 
 @contextmanager
@@ -232,16 +210,14 @@ def _commits_midway() -> Iterator[None]:
         yield
 
 
-@contextmanager
-def _starts_empty() -> Iterator[None]:
+def _starts_empty() -> AbstractContextManager[None]:
     """A bookie whose disks were lost starts as if it were new: neither cookie nor limbo."""
 
     def wipe(self: BookieNode) -> None:
         self.crash()
         self.journal = SimJournal(self, b"")
 
-    with patch.object(BookieNode, "wipe", wipe):
-        yield
+    return patch.object(BookieNode, "wipe", wipe)
 
 
 @contextmanager
@@ -251,29 +227,24 @@ def _accepts_stale_writer() -> Iterator[None]:
         yield
 
 
-@contextmanager
-def bookies_start_as_new() -> Iterator[None]:
+def bookies_start_as_new() -> AbstractContextManager[None]:
     start_empty = BookieNode.start_empty
 
     def as_new(self: BookieNode, _trace: LossAction) -> None:
         start_empty(self, LossAction.NOTHING)
 
-    with patch.object(BookieNode, "start_empty", as_new):
-        yield
+    return patch.object(BookieNode, "start_empty", as_new)
 
 
-@contextmanager
-def writers_unchecked() -> Iterator[None]:
-    with patch.object(FenceCheck, "check", lambda _self, _ledger_id: ACCEPT_ALL):
-        yield
+def writers_unchecked() -> AbstractContextManager[None]:
+    return patch.object(FenceCheck, "check", lambda _self, _ledger_id: ACCEPT_ALL)
 
 
 def _forgets_fence_of_deleted() -> AbstractContextManager[None]:
     return patch.object(Tombstones, "add", lambda _self, _ledger_id: None)
 
 
-@contextmanager
-def _force_behind_close() -> Iterator[None]:
+def _force_behind_close() -> AbstractContextManager[None]:
     """A force succeeds although the ledger was closed before the entries that it made durable."""
 
     def forced(self: LedgerAdds, point: Any) -> None:
@@ -281,12 +252,10 @@ def _force_behind_close() -> Iterator[None]:
             self._confirm(point.entry_id)
             self._confirmed_length = point.length
 
-    with patch.object(LedgerAdds, "forced", forced):
-        yield
+    return patch.object(LedgerAdds, "forced", forced)
 
 
-@contextmanager
-def _deferred_survives_loss() -> Iterator[None]:
+def _deferred_survives_loss() -> AbstractContextManager[None]:
     """A bookie that crashed between a deferred acknowledgement and the force still counts."""
     failed = LedgerAdds.bookie_failed
 
@@ -296,8 +265,7 @@ def _deferred_survives_loss() -> Iterator[None]:
             return []
         return failed(self, bookie_id, error)
 
-    with patch.object(LedgerAdds, "bookie_failed", ignoring):
-        yield
+    return patch.object(LedgerAdds, "bookie_failed", ignoring)
 
 
 def _swaps_before_durable() -> AbstractContextManager[None]:
@@ -305,15 +273,13 @@ def _swaps_before_durable() -> AbstractContextManager[None]:
     return edited(Rereplicator, "_copy", ("await self._stored_all", "pass"))
 
 
-@contextmanager
-def _readers_stay() -> Iterator[None]:
+def _readers_stay() -> AbstractContextManager[None]:
     """A reader keeps using the ensembles that it read when it opened the ledger."""
 
     async def stays(_self: LedgerReader, *_arguments: object) -> None:
         return None
 
-    with patch.object(LedgerReader, "_moved", stays):
-        yield
+    return patch.object(LedgerReader, "_moved", stays)
 
 
 def _unreadable_left_out() -> AbstractContextManager[None]:
@@ -355,12 +321,10 @@ def _acknowledges_one_early() -> AbstractContextManager[None]:
     return edited(appends, "settle", ("last_entry_id > last:", "last_entry_id > last + 1:"))
 
 
-@contextmanager
-def _fast_path_while_changing() -> Iterator[None]:
+def _fast_path_while_changing() -> AbstractContextManager[None]:
     """Responses take the fast path during an ensemble change."""
     assertion = "assert self._pending.ensemble == self._stored_ensemble"
-    with edited(LedgerAdds, "stored_next", ("self.state is not _OPEN or ", ""), (assertion, "")):
-        yield
+    return edited(LedgerAdds, "stored_next", ("self.state is not _OPEN or ", ""), (assertion, ""))
 
 
 @contextmanager
@@ -371,8 +335,7 @@ def _replaced_bookie_counts() -> Iterator[None]:
         yield
 
 
-@contextmanager
-def _unknown_is_success() -> Iterator[None]:
+def _unknown_is_success() -> AbstractContextManager[None]:
     """A metadata write without a response is treated as successful."""
     write = LedgerManager.write
 
@@ -382,8 +345,7 @@ def _unknown_is_success() -> Iterator[None]:
         except MetadataUnreachableError:
             return Versioned(metadata, version + 1)
 
-    with patch.object(LedgerManager, "write", hopeful):
-        yield
+    return patch.object(LedgerManager, "write", hopeful)
 
 
 MUTANTS = [

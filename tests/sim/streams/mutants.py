@@ -28,8 +28,7 @@ class Mutant(NamedTuple):
     seeds_max: int
 
 
-@contextmanager
-def _no_versions() -> Iterator[None]:
+def _no_versions() -> AbstractContextManager[Any]:
     commit = StreamStore.commit
 
     async def blind(self: StreamStore, name: str, change: Any, *, unsure: bool = False) -> Any:
@@ -38,8 +37,7 @@ def _no_versions() -> Iterator[None]:
         ]
         return await commit(self, name, (ops, change[1]), unsure=unsure)
 
-    with patch.object(StreamStore, "commit", blind):
-        yield
+    return patch.object(StreamStore, "commit", blind)
 
 
 @contextmanager
