@@ -21,7 +21,6 @@ from tests.support.packing import padding_record
 VECTORS = vectors("storage")
 JOURNAL = VECTORS["journal"]
 INDEX_FILE = VECTORS["index_file"]
-CLUSTER_PASSWORDS = {4: "s3crét pässword"}  # the other ledgers: golden-pw
 
 
 def expand(value: dict[str, Any]) -> bytes:

@@ -74,8 +74,7 @@ def _check_with_a_silent_bookie(client):
     return AllLedgersCheck(client, bookie_check, checker), checker
 
 
-async def test_a_silent_bookie_leaves_a_ledger_unchecked_but_a_deleted_ledger_needs_no_check():
-    cluster = FakeCluster(3)
+async def test_a_silent_bookie_leaves_a_ledger_unchecked_but_a_deleted_ledger_needs_no_check(cluster):
     kept, deleted = await cluster.closed_ledger(), await cluster.closed_ledger()
     async with cluster.client() as client:
         await client.delete_ledger(deleted)
@@ -83,8 +82,7 @@ async def test_a_silent_bookie_leaves_a_ledger_unchecked_but_a_deleted_ledger_ne
         assert await check.check_ledgers([kept, deleted]) == [kept]
 
 
-async def test_the_ledger_check_waits_while_autorecovery_is_disabled():
-    cluster = FakeCluster(3)
+async def test_the_ledger_check_waits_while_autorecovery_is_disabled(cluster):
     ledger_id = await cluster.closed_ledger()
     async with cluster.client() as client:
         await client.metadata.underreplication.set_enabled(on=False)
@@ -106,8 +104,7 @@ async def test_a_ledger_that_cannot_be_parsed_does_not_stop_the_check(monkeypatc
         assert read.await_count == 1
 
 
-async def test_a_bookie_that_leaves_during_the_check_keeps_the_ledger_marked(monkeypatch):
-    cluster = FakeCluster(3)
+async def test_a_bookie_that_leaves_during_the_check_keeps_the_ledger_marked(cluster, monkeypatch):
     ledger_id = await cluster.closed_ledger()
     leaving, *others = cluster.bookies
     async with cluster.client() as client:
@@ -118,8 +115,7 @@ async def test_a_bookie_that_leaves_during_the_check_keeps_the_ledger_marked(mon
         assert list((await client.metadata.underreplication.read_marker(ledger_id)).replicas) == [leaving]
 
 
-async def test_the_sweep_removes_the_marker_of_a_deleted_ledger_only():
-    cluster = FakeCluster(3)
+async def test_the_sweep_removes_the_marker_of_a_deleted_ledger_only(cluster):
     kept = await cluster.closed_ledger()
     async with cluster.client() as client:
         check = BookieCheck(client, Mock())

@@ -6,7 +6,10 @@ from contextlib import asynccontextmanager
 from itertools import islice
 from typing import Any
 
+import pytest
+
 from bkctl.client.bookkeeper import BookKeeper
+from bkctl.client.reader import LedgerReader
 from bkctl.client.settings import ClientSettings
 from bkctl.client.transport.handshake import NO_CREDENTIALS
 from bkctl.errors import (
@@ -349,6 +352,12 @@ class FakeCluster:
         async with BookKeeper(metadata, FakePool(self.bookies), ClientSettings(**settings)) as client:
             yield client
 
+    @asynccontextmanager
+    async def reader(self, ledger_id: LedgerId, **settings: Any) -> AsyncIterator[LedgerReader]:
+        """Open a ledger with a new client that has these settings."""
+        async with self.client(**settings) as client:
+            yield await client.open_ledger(ledger_id)
+
     async def closed_ledger(self, count: int = 100, **options: int) -> LedgerId:
         """A ledger of `payloads(count)`; `options` of `create_ledger`."""
         async with self.client() as client:
@@ -362,6 +371,12 @@ class FakeCluster:
 
     def holders(self, ledger_id: int, entry_id: int) -> set[BookieId]:
         return {b for b, bookie in self.bookies.items() if entry_id in bookie.ledgers.get(ledger_id, {})}
+
+
+@pytest.fixture
+def cluster() -> FakeCluster:
+    """Three bookies."""
+    return FakeCluster(3)
 
 
 def payloads(count: int, first: int = 0) -> list[bytes]:

@@ -21,11 +21,9 @@ async def test_an_oversized_entry_does_not_use_up_its_id():
         assert await ledger.add(b"small", 0) == 0
 
 
-async def test_a_poll_for_a_negative_entry_id_is_rejected():
-    cluster = FakeCluster(3)
+async def test_a_poll_for_a_negative_entry_id_is_rejected(cluster):
     ledger_id = await cluster.closed_ledger()
-    async with cluster.client() as client:
-        reader = await client.open_ledger(ledger_id)
+    async with cluster.reader(ledger_id) as reader:
         with pytest.raises(IncorrectParameterError, match=r"entry_id must be .* not -1"):
             await reader.poll(-1, 100)
         assert await reader.try_read_last_add_confirmed() == 99

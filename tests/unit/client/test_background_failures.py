@@ -15,8 +15,7 @@ def _defect(*_arguments, **_options):
     raise ZeroDivisionError
 
 
-async def test_closing_the_client_fails_running_and_waiting_recoveries():
-    cluster = FakeCluster(3)
+async def test_closing_the_client_fails_running_and_waiting_recoveries(cluster):
     async with cluster.client() as client:
         ledger = await client.create_ledger()
         for bookie in cluster.bookies.values():
@@ -28,8 +27,7 @@ async def test_closing_the_client_fails_running_and_waiting_recoveries():
             await opening
 
 
-async def test_a_caller_that_is_cancelled_while_the_client_closes_stays_cancelled():
-    cluster = FakeCluster(3)
+async def test_a_caller_that_is_cancelled_while_the_client_closes_stays_cancelled(cluster):
     async with cluster.client() as client:
         ledger = await client.create_ledger()
         for bookie in cluster.bookies.values():
@@ -62,8 +60,7 @@ async def test_an_error_of_the_progress_callback_ends_a_recovery():
             await client.recover_ledger(ledger.ledger_id, on_progress=on_progress)
 
 
-async def test_a_defect_fails_all_coalesced_reads(monkeypatch):
-    cluster = FakeCluster(3)
+async def test_a_defect_fails_all_coalesced_reads(cluster, monkeypatch):
     ledger_id = await cluster.closed_ledger()
     monkeypatch.setattr(CoalescedReader, "begin", _defect)
     async with cluster.client() as client, asyncio.timeout(600):
@@ -72,8 +69,7 @@ async def test_a_defect_fails_all_coalesced_reads(monkeypatch):
         assert list(map(type, results)) == [ZeroDivisionError] * 2
 
 
-async def test_a_follower_sees_the_end_although_its_watch_had_a_defect(monkeypatch):
-    cluster = FakeCluster(3)
+async def test_a_follower_sees_the_end_although_its_watch_had_a_defect(cluster, monkeypatch):
     async with cluster.client() as client, asyncio.timeout(600):
         ledger = await client.create_ledger()
         reader = await client.open_ledger_no_recovery(ledger.ledger_id)

@@ -41,8 +41,7 @@ async def test_creating_a_ledger_writes_its_metadata_and_nothing_to_bookies() ->
         assert not any(bookie.ledgers for bookie in cluster.bookies.values())
 
 
-async def test_bad_quorums_and_ids_are_refused() -> None:
-    cluster = FakeCluster(3)
+async def test_bad_quorums_and_ids_are_refused(cluster: FakeCluster) -> None:
     async with cluster.client() as client:
         with pytest.raises(IncorrectParameterError):
             await client.create_ledger(ensemble_size=2, write_quorum_size=3)
@@ -86,8 +85,7 @@ async def test_opening_fences_the_writer_and_closes_the_ledger_with_everything_a
             await ledger.append(b"too late")
 
 
-async def test_concurrent_recoveries_of_a_ledger_agree_on_its_end() -> None:
-    cluster = FakeCluster(3)
+async def test_concurrent_recoveries_of_a_ledger_agree_on_its_end(cluster: FakeCluster) -> None:
     async with cluster.client() as client, cluster.client() as one, cluster.client() as other:
         ledger = await client.create_ledger()
         await ledger.append_many(payloads(10))
@@ -99,8 +97,7 @@ async def test_concurrent_recoveries_of_a_ledger_agree_on_its_end() -> None:
         assert {reader.last_add_confirmed for reader in readers} == {9}
 
 
-async def test_a_wrong_password_neither_opens_a_ledger_nor_fences_its_writer() -> None:
-    cluster = FakeCluster(3)
+async def test_a_wrong_password_neither_opens_a_ledger_nor_fences_its_writer(cluster: FakeCluster) -> None:
     async with cluster.client() as client:
         ledger = await client.create_ledger(password=b"right")
         for opener in (client.open_ledger, client.open_ledger_no_recovery, client.recover_ledger):
@@ -109,16 +106,14 @@ async def test_a_wrong_password_neither_opens_a_ledger_nor_fences_its_writer() -
         await ledger.append(b"undisturbed")
 
 
-async def test_opening_or_deleting_a_missing_ledger_fails() -> None:
-    cluster = FakeCluster(3)
+async def test_opening_or_deleting_a_missing_ledger_fails(cluster: FakeCluster) -> None:
     async with cluster.client() as client:
         for method in (client.open_ledger, client.open_ledger_no_recovery, client.delete_ledger):
             with pytest.raises(NoSuchLedgerOnMetadataServerError):
                 await method(LedgerId(77))
 
 
-async def test_a_recovery_reports_what_it_found_and_how_far_it_is() -> None:
-    cluster = FakeCluster(3)
+async def test_a_recovery_reports_what_it_found_and_how_far_it_is(cluster: FakeCluster) -> None:
     async with cluster.client() as client, cluster.client() as rival:
         ledger = await client.create_ledger(password=b"pw")
         await ledger.append_many(payloads(5))
@@ -134,8 +129,7 @@ async def test_a_recovery_reports_what_it_found_and_how_far_it_is() -> None:
         assert (again.last_entry_id, again.entries_rewritten, again.lac_by_bookie) == (9, 0, {})
 
 
-async def test_a_fence_stops_the_writer_and_leaves_the_ledger_to_be_recovered() -> None:
-    cluster = FakeCluster(3)
+async def test_a_fence_stops_the_writer_and_leaves_the_ledger_to_be_recovered(cluster: FakeCluster) -> None:
     async with cluster.client() as client, cluster.client() as rival:
         ledger = await client.create_ledger()
         await ledger.append(b"before")
@@ -161,8 +155,7 @@ async def test_a_recovery_replaces_a_bookie_that_is_down() -> None:
         assert len(cluster.holders(ledger.ledger_id, 9) - {down}) == 3
 
 
-async def test_a_recovery_does_without_a_bookie_that_has_no_replacement() -> None:
-    cluster = FakeCluster(3)
+async def test_a_recovery_does_without_a_bookie_that_has_no_replacement(cluster: FakeCluster) -> None:
     async with cluster.client() as client, cluster.client() as rival:
         ledger = await client.create_ledger()
         await ledger.append_many(payloads(10))
@@ -171,8 +164,7 @@ async def test_a_recovery_does_without_a_bookie_that_has_no_replacement() -> Non
         assert reader.last_add_confirmed == 9
 
 
-async def test_a_recovery_that_cannot_know_the_end_fails_and_can_be_tried_again() -> None:
-    cluster = FakeCluster(3)
+async def test_a_recovery_that_cannot_know_the_end_fails_and_can_be_tried_again(cluster: FakeCluster) -> None:
     async with cluster.client() as client, cluster.client() as rival:
         ledger = await client.create_ledger()
         await ledger.append_many(payloads(10))
@@ -196,8 +188,7 @@ async def test_a_silent_bookie_delays_a_recovery_but_does_not_stop_it() -> None:
         assert reader.last_add_confirmed == 9
 
 
-async def test_a_deleted_ledger_is_gone() -> None:
-    cluster = FakeCluster(3)
+async def test_a_deleted_ledger_is_gone(cluster: FakeCluster) -> None:
     async with cluster.client() as client:
         async with await client.create_ledger() as ledger:
             await ledger.append(b"x")
@@ -206,8 +197,7 @@ async def test_a_deleted_ledger_is_gone() -> None:
             await client.open_ledger(ledger.ledger_id)
 
 
-async def test_a_closed_client_rejects_creating_and_opening_ledgers() -> None:
-    cluster = FakeCluster(3)
+async def test_a_closed_client_rejects_creating_and_opening_ledgers(cluster: FakeCluster) -> None:
     async with cluster.client() as client:
         pass
     with pytest.raises(ClientClosedError):

@@ -14,8 +14,7 @@ pytestmark = pytest.mark.instant
 SLOW_S = 3.0
 
 
-async def test_a_close_waits_for_pending_adds_even_without_a_linger_time() -> None:
-    cluster = FakeCluster(3)
+async def test_a_close_waits_for_pending_adds_even_without_a_linger_time(cluster: FakeCluster) -> None:
     cluster.delay_adds(SLOW_S)
     async with cluster.client(close_linger_ms=0) as client:
         ledger = await client.create_ledger()
@@ -26,8 +25,7 @@ async def test_a_close_waits_for_pending_adds_even_without_a_linger_time() -> No
         assert ledger.metadata.last_entry_id == 9
 
 
-async def test_a_close_fails_if_another_client_has_closed_the_ledger_at_another_entry() -> None:
-    cluster = FakeCluster(3)
+async def test_a_close_fails_if_another_client_has_closed_the_ledger_at_another_entry(cluster):
     async with cluster.client() as client, cluster.client() as rival:
         ledger = await client.create_ledger()
         await ledger.append(b"acknowledged")
@@ -46,8 +44,7 @@ async def _visible(cluster: FakeCluster, ledger_id: int) -> tuple[int, bool]:
 
 
 @pytest.mark.parametrize("call", ["flush", "wait_visible", "close"])
-async def test_a_wait_ends_although_another_task_keeps_appending(call: str) -> None:
-    cluster = FakeCluster(3)
+async def test_a_wait_ends_although_another_task_keeps_appending(cluster: FakeCluster, call: str) -> None:
     cluster.delay_adds(0.25)
     async with cluster.client() as client:
         ledger = await client.create_ledger()
@@ -64,8 +61,7 @@ async def test_a_wait_ends_although_another_task_keeps_appending(call: str) -> N
 
 
 @pytest.mark.parametrize("deferred_sync", [False, True])
-async def test_wait_visible_covers_pending_adds(deferred_sync: bool) -> None:
-    cluster = FakeCluster(3)
+async def test_wait_visible_covers_pending_adds(cluster: FakeCluster, deferred_sync: bool) -> None:
     async with cluster.client() as client:
         ledger = await client.create_ledger(deferred_sync=deferred_sync)
         ledger.append_many(payloads(10))
@@ -74,8 +70,7 @@ async def test_wait_visible_covers_pending_adds(deferred_sync: bool) -> None:
 
 
 @pytest.mark.parametrize("call", ["flush", "wait_visible", "close", "close_soon"])
-async def test_the_failure_of_a_pending_add_is_raised(call: str) -> None:
-    cluster = FakeCluster(3)
+async def test_the_failure_of_a_pending_add_is_raised(cluster: FakeCluster, call: str) -> None:
     async with cluster.client() as client:
         ledger = await client.create_ledger()
         await ledger.append(b"stored")
@@ -89,8 +84,7 @@ async def test_the_failure_of_a_pending_add_is_raised(call: str) -> None:
         assert await _visible(cluster, ledger.ledger_id) == (1, True)
 
 
-async def test_a_dropped_writer_stores_its_pending_adds_and_leaves_the_ledger_open() -> None:
-    cluster = FakeCluster(3)
+async def test_a_dropped_writer_stores_its_pending_adds_and_leaves_the_ledger_open(cluster):
     cluster.delay_adds(SLOW_S)
     async with cluster.client() as client:
         ledger = await client.create_ledger()
@@ -101,8 +95,7 @@ async def test_a_dropped_writer_stores_its_pending_adds_and_leaves_the_ledger_op
         assert await _visible(cluster, ledger_id) == (10, False)
 
 
-async def test_an_aborted_writer_does_not_confirm_entries_of_a_ledger_that_reuses_its_id() -> None:
-    cluster = FakeCluster(3)
+async def test_an_aborted_writer_does_not_confirm_entries_of_a_ledger_that_reuses_its_id(cluster):
     async with cluster.client() as client, cluster.client() as other:
         stale = await client.create_ledger(ledger_id=7)
         await stale.append_many(payloads(10))

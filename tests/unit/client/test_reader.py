@@ -27,11 +27,9 @@ def _damage(body: bytes) -> bytes:
 
 
 @pytest.mark.parametrize("write_quorum_size", [3, 2, 1])
-async def test_written_entries_are_read_back_in_order_with_any_write_quorum(write_quorum_size: int) -> None:
-    cluster = FakeCluster(3)
+async def test_written_entries_are_read_back_in_order_with_any_write_quorum(cluster, write_quorum_size):
     ledger_id = await cluster.closed_ledger(write_quorum_size=write_quorum_size, ack_quorum_size=1)
-    async with cluster.client() as client:
-        reader = await client.open_ledger(ledger_id)
+    async with cluster.reader(ledger_id) as reader:
         entries = [entry async for entry in reader.entries()]
         assert [entry.entry_id for entry in entries] == list(range(100))
         assert [entry.payload for entry in entries] == payloads(100)
@@ -55,60 +53,48 @@ async def test_reads_are_split_where_segments_begin() -> None:
         assert [entry.payload async for entry in reader.entries()] == payloads(30)
 
 
-async def test_each_batch_goes_to_one_bookie_and_a_long_read_uses_all_bookies() -> None:
-    cluster = FakeCluster(3)
+async def test_each_batch_goes_to_one_bookie_and_a_long_read_uses_all_bookies(cluster: FakeCluster) -> None:
     ledger_id = await cluster.closed_ledger(2000)
-    async with cluster.client(read_batch_entries=500) as client:
-        reader = await client.open_ledger(ledger_id)
+    async with cluster.reader(ledger_id, read_batch_entries=500) as reader:
         assert len(await reader.read(EntryId(0), EntryId(1999))) == 2000
         assert all(bookie.reads for bookie in cluster.bookies.values())
         asked = sorted(ids for bookie in cluster.bookies.values() for ids in bookie.reads)
         assert [(ids[0], ids[-1]) for ids in asked[:4]] == [(0, 499), (400, 899), (800, 899), (900, 1399)]
 
 
-async def test_an_entry_with_a_bad_digest_is_read_from_another_replica(
-    caplog: pytest.LogCaptureFixture,
-) -> None:
-    cluster = FakeCluster(3)
+async def test_an_entry_with_a_bad_digest_is_read_from_another_replica(cluster, caplog):
     ledger_id = await cluster.closed_ledger()
     for number, bookie in enumerate(cluster.bookies.values()):
         for entry_id in range(number, 100, 3):  # each entry is damaged on one bookie
             bookie.ledgers[ledger_id][entry_id] = _damage(bookie.ledgers[ledger_id][entry_id])
-    async with cluster.client() as client:
-        reader = await client.open_ledger(ledger_id)
+    async with cluster.reader(ledger_id) as reader:
         assert [entry.payload async for entry in reader.entries()] == payloads(100)
     assert "bad digest" in caplog.text
 
 
-async def test_an_entry_that_is_corrupt_everywhere_is_a_digest_error() -> None:
-    cluster = FakeCluster(3)
+async def test_an_entry_that_is_corrupt_everywhere_is_a_digest_error(cluster: FakeCluster) -> None:
     ledger_id = await cluster.closed_ledger()
     for bookie in cluster.bookies.values():
         bookie.ledgers[ledger_id][50] = _damage(bookie.ledgers[ledger_id][50])
-    async with cluster.client() as client:
-        reader = await client.open_ledger(ledger_id)
+    async with cluster.reader(ledger_id) as reader:
         with pytest.raises(DigestMatchError):
             await reader.read(EntryId(0), LAST)
         assert len(await reader.read(EntryId(51), LAST)) == 49
 
 
-async def test_reads_survive_bookies_that_are_down() -> None:
-    cluster = FakeCluster(3)
+async def test_reads_survive_bookies_that_are_down(cluster: FakeCluster) -> None:
     ledger_id = await cluster.closed_ledger()
     for bookie in list(cluster.bookies.values())[:2]:
         bookie.down = True
-    async with cluster.client() as client:
-        reader = await client.open_ledger(ledger_id)
+    async with cluster.reader(ledger_id) as reader:
         assert len(await reader.read(EntryId(0), LAST)) == 100
 
 
-async def test_no_such_entry_is_reported_only_if_every_bookie_denies_the_entry() -> None:
-    cluster = FakeCluster(3)
+async def test_no_such_entry_is_reported_only_if_every_bookie_denies_the_entry(cluster: FakeCluster) -> None:
     ledger_id = await cluster.closed_ledger()
     for bookie in cluster.bookies.values():
         del bookie.ledgers[ledger_id][5]
-    async with cluster.client() as client:
-        reader = await client.open_ledger(ledger_id)
+    async with cluster.reader(ledger_id) as reader:
         with pytest.raises(NoSuchEntryError):
             await reader.read(EntryId(5), EntryId(5))
         next(iter(cluster.bookies.values())).down = True
@@ -116,19 +102,16 @@ async def test_no_such_entry_is_reported_only_if_every_bookie_denies_the_entry()
             await reader.read(EntryId(5), EntryId(5))
 
 
-async def test_a_silent_bookie_is_not_awaited() -> None:
-    cluster = FakeCluster(3)
+async def test_a_silent_bookie_is_not_awaited(cluster: FakeCluster) -> None:
     ledger_id = await cluster.closed_ledger()
     next(iter(cluster.bookies.values())).silent = True
-    async with cluster.client(speculative_read_timeout_ms=20) as client:
-        reader = await client.open_ledger(ledger_id)
+    async with cluster.reader(ledger_id, speculative_read_timeout_ms=20) as reader:
         async with asyncio.timeout(3):
             assert len(await reader.read(EntryId(0), LAST)) == 100
 
 
-async def test_a_parallel_read_is_as_fast_as_its_fastest_bookie() -> None:
+async def test_a_parallel_read_is_as_fast_as_its_fastest_bookie(cluster: FakeCluster) -> None:
     """Two say nothing, and nobody waits for the moment of speculation."""
-    cluster = FakeCluster(3)
     ledger_id = await cluster.closed_ledger()
     for bookie in [*cluster.bookies.values()][:2]:
         bookie.silent = True
@@ -138,11 +121,9 @@ async def test_a_parallel_read_is_as_fast_as_its_fastest_bookie() -> None:
             assert len(await reader.read(EntryId(0), LAST)) == 100
 
 
-async def test_a_read_of_an_invalid_or_unconfirmed_range_fails() -> None:
-    cluster = FakeCluster(3)
+async def test_a_read_of_an_invalid_or_unconfirmed_range_fails(cluster: FakeCluster) -> None:
     ledger_id = await cluster.closed_ledger(3)
-    async with cluster.client() as client:
-        reader = await client.open_ledger(ledger_id)
+    async with cluster.reader(ledger_id) as reader:
         for first, last in ((-1, 0), (2, 1)):
             with pytest.raises(IncorrectParameterError):
                 await reader.read(EntryId(first), EntryId(last))
@@ -152,8 +133,7 @@ async def test_a_read_of_an_invalid_or_unconfirmed_range_fails() -> None:
             await reader.read_unconfirmed(EntryId(0), EntryId(3))
 
 
-async def test_an_empty_ledger_has_no_entries() -> None:
-    cluster = FakeCluster(3)
+async def test_an_empty_ledger_has_no_entries(cluster: FakeCluster) -> None:
     ledger_id = await cluster.closed_ledger(1)
     async with cluster.client() as client:
         async with await client.create_ledger() as empty:
@@ -164,8 +144,7 @@ async def test_an_empty_ledger_has_no_entries() -> None:
         assert ledger_id != empty.ledger_id
 
 
-async def test_an_open_ledger_is_read_up_to_what_its_bookies_know_to_be_confirmed() -> None:
-    cluster = FakeCluster(3)
+async def test_an_open_ledger_is_read_up_to_what_its_bookies_know_to_be_confirmed(cluster):
     async with cluster.client() as client, await client.create_ledger() as ledger:
         await ledger.append_many(payloads(5))
         reader = await client.open_ledger_no_recovery(ledger.ledger_id)
@@ -177,9 +156,8 @@ async def test_an_open_ledger_is_read_up_to_what_its_bookies_know_to_be_confirme
         assert not ledger.closed
 
 
-async def test_reading_the_lac_fails_without_responses_from_enough_bookies() -> None:
+async def test_reading_the_lac_fails_without_responses_from_enough_bookies(cluster: FakeCluster) -> None:
     """E=3, Qa=2: one silent bookie is none too many, two are."""
-    cluster = FakeCluster(3)
     async with cluster.client() as client, await client.create_ledger() as ledger:
         for payload in payloads(3):
             await ledger.append(payload)
@@ -193,8 +171,7 @@ async def test_reading_the_lac_fails_without_responses_from_enough_bookies() -> 
         bookies[0].down = bookies[1].down = False
 
 
-async def test_try_read_last_add_confirmed_needs_only_one_bookie() -> None:
-    cluster = FakeCluster(3)
+async def test_try_read_last_add_confirmed_needs_only_one_bookie(cluster: FakeCluster) -> None:
     async with cluster.client() as client, await client.create_ledger() as ledger:
         reader = await client.open_ledger_no_recovery(ledger.ledger_id)
         assert await reader.try_read_last_add_confirmed() == -1  # no bookie knows of the ledger
@@ -211,9 +188,8 @@ async def test_try_read_last_add_confirmed_needs_only_one_bookie() -> None:
             bookie.down = False
 
 
-async def test_a_poll_waits_for_the_entry() -> None:
+async def test_a_poll_waits_for_the_entry(cluster: FakeCluster) -> None:
     """1. Nothing new: none after the timeout.  2. Entry 0 is confirmed by the next add: it comes along."""
-    cluster = FakeCluster(3)
     async with cluster.client() as client, await client.create_ledger() as ledger:
         await ledger.append(b"zero")
         reader = await client.open_ledger_no_recovery(ledger.ledger_id)
@@ -306,8 +282,7 @@ async def test_tail_follows_a_ledger_to_its_end() -> None:
         assert reader.closed
 
 
-async def test_tail_ends_when_the_ledger_is_deleted() -> None:
-    cluster = FakeCluster(3)
+async def test_tail_ends_when_the_ledger_is_deleted(cluster: FakeCluster) -> None:
     async with cluster.client() as client:
         ledger = await client.create_ledger()
         reader = await client.open_ledger_no_recovery(ledger.ledger_id)
@@ -319,11 +294,9 @@ async def test_tail_ends_when_the_ledger_is_deleted() -> None:
         assert reader.deleted
 
 
-async def test_leaving_an_iteration_early_leaves_no_task_behind() -> None:
-    cluster = FakeCluster(3)
+async def test_leaving_an_iteration_early_leaves_no_task_behind(cluster: FakeCluster) -> None:
     ledger_id = await cluster.closed_ledger(2000)
-    async with cluster.client() as client:
-        reader = await client.open_ledger(ledger_id)
+    async with cluster.reader(ledger_id) as reader:
         before = len(asyncio.all_tasks())
         async with aclosing(reader.entries()) as entries:
             async for entry in entries:
@@ -359,11 +332,9 @@ async def test_a_reader_follows_entries_that_were_replicated_elsewhere(gone: str
         assert not set(reader.metadata.last_segment.ensemble) & set(old)
 
 
-async def test_a_lost_entry_is_requested_once_from_each_bookie_if_the_metadata_is_unchanged() -> None:
-    cluster = FakeCluster(3)
+async def test_a_lost_entry_is_requested_once_from_each_bookie_if_the_metadata_is_unchanged(cluster):
     ledger_id = await cluster.closed_ledger()
-    async with cluster.client() as client:
-        reader = await client.open_ledger(ledger_id)
+    async with cluster.reader(ledger_id) as reader:
         for bookie in cluster.bookies.values():
             bookie.reads.clear()
             del bookie.ledgers[ledger_id][5]
@@ -372,8 +343,7 @@ async def test_a_lost_entry_is_requested_once_from_each_bookie_if_the_metadata_i
         assert [bookie.reads for bookie in cluster.bookies.values()] == [[[5]]] * 3
 
 
-async def test_a_failed_read_keeps_the_bookies_error_if_the_ledger_was_deleted() -> None:
-    cluster = FakeCluster(3)
+async def test_a_failed_read_keeps_the_bookies_error_if_the_ledger_was_deleted(cluster: FakeCluster) -> None:
     ledger_id = await cluster.closed_ledger()
     async with cluster.client() as client:
         reader = await client.open_ledger(ledger_id)

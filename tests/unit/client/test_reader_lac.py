@@ -27,8 +27,7 @@ async def test_a_new_readers_lac_is_the_entry_before_the_last_segment() -> None:
                 assert reader.last_add_confirmed == lac
 
 
-async def test_a_writer_notifies_the_bookie_where_readers_wait() -> None:
-    cluster = FakeCluster(3)
+async def test_a_writer_notifies_the_bookie_where_readers_wait(cluster: FakeCluster) -> None:
     async with cluster.client() as client, await client.create_ledger() as ledger:
         for entry_id in range(2):
             assert await ledger.append(b"entry") == entry_id
@@ -41,8 +40,7 @@ async def test_a_writer_notifies_the_bookie_where_readers_wait() -> None:
 
 
 @pytest.mark.parametrize("failed", [0, 1, 2])
-async def test_publishing_the_lac_needs_an_ack_quorum(failed: int) -> None:
-    cluster = FakeCluster(3)
+async def test_publishing_the_lac_needs_an_ack_quorum(cluster: FakeCluster, failed: int) -> None:
     async with cluster.client() as client:
         ledger = await client.create_ledger(ensemble_size=3, write_quorum_size=3, ack_quorum_size=2)
         await asyncio.gather(*(ledger.append(b"entry") for _ in range(3)))
@@ -57,8 +55,7 @@ async def test_publishing_the_lac_needs_an_ack_quorum(failed: int) -> None:
             assert (reader.last_add_confirmed, reader.closed) == (2, False)
 
 
-async def test_an_unacknowledged_entry_is_not_published() -> None:
-    cluster = FakeCluster(3)
+async def test_an_unacknowledged_entry_is_not_published(cluster: FakeCluster) -> None:
     async with cluster.client() as client:
         ledger = await client.create_ledger()
         await ledger.append(b"acknowledged")
@@ -74,8 +71,7 @@ async def test_an_unacknowledged_entry_is_not_published() -> None:
         in_flight.cancel()
 
 
-async def test_a_poll_after_the_connections_were_closed_fails_at_once() -> None:
-    cluster = FakeCluster(3)
+async def test_a_poll_after_the_connections_were_closed_fails_at_once(cluster: FakeCluster) -> None:
     async with cluster.client() as client:
         ledger = await client.create_ledger()
         reader = await client.open_ledger_no_recovery(ledger.ledger_id)
@@ -99,8 +95,7 @@ async def test_a_poll_fails_if_the_connections_are_closed_before_it_tries_other_
         assert not defects
 
 
-async def test_a_writer_sends_no_lac_after_the_connections_were_closed() -> None:
-    cluster = FakeCluster(3)
+async def test_a_writer_sends_no_lac_after_the_connections_were_closed(cluster: FakeCluster) -> None:
     async with cluster.client() as client:
         ledger = await client.create_ledger()
         await ledger.append(b"entry")

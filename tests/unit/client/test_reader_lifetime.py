@@ -52,8 +52,7 @@ async def test_a_closed_reader_is_freed_by_reference_counting(use: str) -> None:
         assert alive() is None
 
 
-async def test_single_reads_in_flight_finish_after_close() -> None:
-    cluster = FakeCluster(3)
+async def test_single_reads_in_flight_finish_after_close(cluster: FakeCluster) -> None:
     async with cluster.client() as client:
         reader = await client.open_ledger(await cluster.closed_ledger())
         reads = asyncio.gather(*(reader.read(n, n) for n in range(5)))
@@ -92,8 +91,7 @@ async def test_a_tail_continues_after_a_timeout(timeout_s: float) -> None:
         assert await anext(tail, None) is None
 
 
-async def test_a_tail_that_its_caller_closed_stays_closed() -> None:
-    cluster = FakeCluster(3)
+async def test_a_tail_that_its_caller_closed_stays_closed(cluster: FakeCluster) -> None:
     async with cluster.client() as client:
         tail = (await client.open_ledger(await cluster.closed_ledger())).tail()
         await anext(tail)

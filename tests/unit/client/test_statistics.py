@@ -187,8 +187,7 @@ async def test_only_a_replaced_bookie_is_an_ensemble_change(bookies, changes):
     assert client.statistics().bookie_failures >= 1
 
 
-async def test_a_long_poll_counts_its_entry_and_its_error_but_no_latency():
-    cluster = FakeCluster(3)
+async def test_a_long_poll_counts_its_entry_and_its_error_but_no_latency(cluster):
     async with cluster.client() as client:
         writer = await client.create_ledger()
         reader = await client.open_ledger_no_recovery(writer.ledger_id)
@@ -203,8 +202,7 @@ async def test_a_long_poll_counts_its_entry_and_its_error_but_no_latency():
     assert (reads.count, reads.bytes, reads.latency.count, reads.errors) == (1, 5, 0, (("ReadError", 1),))
 
 
-async def test_each_batch_of_records_is_timed_from_its_own_call():
-    cluster = FakeCluster(3)
+async def test_each_batch_of_records_is_timed_from_its_own_call(cluster):
     cluster.delay_adds(1)
     async with namespace(cluster) as logs, await logs.writer("s") as writer:
         await writer.write(b"before")
@@ -244,8 +242,7 @@ async def test_a_snapshot_is_an_immutable_value_that_checks_its_arguments():
             later.writes.latency.percentile_ms(percent)
 
 
-async def test_a_collector_exports_only_the_live_clients_of_its_process(monkeypatch):
-    cluster = FakeCluster(3)
+async def test_a_collector_exports_only_the_live_clients_of_its_process(cluster, monkeypatch):
     async with cluster.client() as client, namespace(cluster) as logs:
         registry, collector = registry_of(dropped=client, kept=logs, removed=logs.client)
     assert exported(registry) == {"dropped", "kept", "removed"}

@@ -134,8 +134,7 @@ async def test_a_stale_writer_in_a_new_session_leaves_a_fenced_ledger_alone() ->
         assert [segment.ensemble for segment in stored.segments] == [ensemble]
 
 
-async def test_ledgers_are_created_opened_recovered_and_deleted_when_the_store_is_back() -> None:
-    cluster = FakeCluster(3)
+async def test_ledgers_are_created_opened_recovered_and_deleted_when_the_store_is_back(cluster):
     closed = await cluster.closed_ledger(5)
     async with cluster.client() as client, cluster.client() as other:
         left = await other.create_ledger()
@@ -154,8 +153,7 @@ async def test_ledgers_are_created_opened_recovered_and_deleted_when_the_store_i
             await answer
 
 
-async def test_opening_a_ledger_fails_at_the_callers_timeout_during_an_outage() -> None:
-    cluster = FakeCluster(3)
+async def test_opening_a_ledger_fails_at_the_callers_timeout_during_an_outage(cluster: FakeCluster) -> None:
     closed = await cluster.closed_ledger(5)
     async with cluster.client(open_timeout_ms=20) as client:
         _tree(client).suspend()
@@ -255,9 +253,8 @@ async def test_unknown_bookies_are_awaited_after_an_outage(
         assert spare in (await created).metadata.last_segment.ensemble
 
 
-async def test_a_bookie_that_left_is_not_chosen(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_bookie_that_left_is_not_chosen(cluster, monkeypatch):
     """Without an outage, or long after one, the store's list is the answer."""
-    cluster = FakeCluster(3)
     async with cluster.client() as client:
         await client.create_ledger()
         await _unregister(client, [BookieId("b1")])

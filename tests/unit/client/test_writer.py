@@ -35,8 +35,7 @@ async def _metadata_state(client: BookKeeper, ledger: LedgerWriter) -> MetadataS
     return (await client.metadata.ledgers.read(ledger.ledger_id)).value.state
 
 
-async def test_appends_of_one_event_loop_iteration_are_sent_as_one_block() -> None:
-    cluster = FakeCluster(3)
+async def test_appends_of_one_event_loop_iteration_are_sent_as_one_block(cluster: FakeCluster) -> None:
     async with cluster.client() as client, await client.create_ledger() as ledger:
         futures = [ledger.append(payload) for payload in payloads(5)]
         assert await asyncio.gather(*futures) == [0, 1, 2, 3, 4]
@@ -44,8 +43,7 @@ async def test_appends_of_one_event_loop_iteration_are_sent_as_one_block() -> No
         assert ledger.last_add_confirmed == 4
 
 
-async def test_append_and_append_many_keep_the_order_of_the_calls() -> None:
-    cluster = FakeCluster(3)
+async def test_append_and_append_many_keep_the_order_of_the_calls(cluster: FakeCluster) -> None:
     async with cluster.client() as client, await client.create_ledger() as ledger:
         one, many, other = ledger.append(b"0"), ledger.append_many([b"1", b"2"]), ledger.append(b"3")
         assert (await one, await many, await other) == (0, (1, 2), 3)
@@ -53,8 +51,7 @@ async def test_append_and_append_many_keep_the_order_of_the_calls() -> None:
         assert [body[-1:] for body in bodies.values()] == [b"0", b"1", b"2", b"3"]
 
 
-async def test_an_invalid_payload_is_rejected_at_once_and_costs_no_other_add() -> None:
-    cluster = FakeCluster(3)
+async def test_an_invalid_payload_is_rejected_at_once_and_costs_no_other_add(cluster: FakeCluster) -> None:
     async with cluster.client() as client, await client.create_ledger() as ledger:
         first = ledger.append(b"first")
         with pytest.raises(TypeError):
@@ -64,8 +61,7 @@ async def test_an_invalid_payload_is_rejected_at_once_and_costs_no_other_add() -
         assert (await first, await ledger.append(b"second")) == (0, 1)
 
 
-async def test_changing_a_buffer_after_its_append_does_not_change_the_entry() -> None:
-    cluster = FakeCluster(3)
+async def test_changing_a_buffer_after_its_append_does_not_change_the_entry(cluster: FakeCluster) -> None:
     async with cluster.client() as client, await client.create_ledger() as ledger:
         buffer = bytearray(b"one")
         ledger.append(buffer)
@@ -78,15 +74,13 @@ async def test_changing_a_buffer_after_its_append_does_not_change_the_entry() ->
         assert [entry.payload for entry in entries] == [b"one", b"two", array("H", [1, 2]).tobytes()]
 
 
-async def test_a_huge_batch_is_cut_into_blocks() -> None:
-    cluster = FakeCluster(3)
+async def test_a_huge_batch_is_cut_into_blocks(cluster: FakeCluster) -> None:
     async with cluster.client() as client, await client.create_ledger() as ledger:
         assert await ledger.append_many([b"x"] * (BLOCK_ENTRIES_MAX + 1)) == (0, BLOCK_ENTRIES_MAX)
         assert [len(block) for block in next(iter(cluster.bookies.values())).blocks] == [BLOCK_ENTRIES_MAX, 1]
 
 
-async def test_striped_entries_go_to_their_write_set_only() -> None:
-    cluster = FakeCluster(3)
+async def test_striped_entries_go_to_their_write_set_only(cluster: FakeCluster) -> None:
     async with cluster.client() as client:
         ledger = await client.create_ledger(write_quorum_size=2)
         await ledger.append_many(payloads(6))
@@ -97,8 +91,7 @@ async def test_striped_entries_go_to_their_write_set_only() -> None:
         await ledger.close()
 
 
-async def test_close_stores_the_end_and_later_adds_are_refused() -> None:
-    cluster = FakeCluster(3)
+async def test_close_stores_the_end_and_later_adds_are_refused(cluster: FakeCluster) -> None:
     async with cluster.client() as client:
         ledger = await client.create_ledger()
         await ledger.append_many([b"abc", b"de"])
@@ -110,8 +103,7 @@ async def test_close_stores_the_end_and_later_adds_are_refused() -> None:
         await ledger.close()
 
 
-async def test_close_waits_for_adds_that_were_made_before() -> None:
-    cluster = FakeCluster(3)
+async def test_close_waits_for_adds_that_were_made_before(cluster: FakeCluster) -> None:
     async with cluster.client() as client:
         ledger = await client.create_ledger()
         future = ledger.append(b"just now")
@@ -120,8 +112,7 @@ async def test_close_waits_for_adds_that_were_made_before() -> None:
         assert ledger.metadata.last_entry_id == 0
 
 
-async def test_an_entry_that_does_not_fit_a_frame_is_refused_alone() -> None:
-    cluster = FakeCluster(3)
+async def test_an_entry_that_does_not_fit_a_frame_is_refused_alone(cluster: FakeCluster) -> None:
     async with cluster.client(frame_bytes_max=1000) as client, await client.create_ledger() as ledger:
         before = ledger.append(b"small")
         with pytest.raises(IncorrectParameterError, match="fit a frame"):
@@ -139,9 +130,8 @@ def test_the_default_limit_of_outstanding_adds_fits_the_queue_of_a_java_bookie()
 
 
 @pytest.mark.parametrize("limit", [{"outstanding_entries_max": 4}, {"outstanding_bytes_max": 60}])
-async def test_outstanding_adds_are_bounded_by_count_and_bytes(limit: dict[str, int]) -> None:
+async def test_outstanding_adds_are_bounded_by_count_and_bytes(cluster, limit):
     """1. Bookies are silent: at the bound appends are refused.  2. They answer: there is room again."""
-    cluster = FakeCluster(3)
     async with cluster.client(**limit) as client:
         ledger = await client.create_ledger()
         for bookie in cluster.bookies.values():
@@ -166,8 +156,7 @@ async def test_outstanding_adds_are_bounded_by_count_and_bytes(limit: dict[str, 
         assert not ledger.writable
 
 
-async def test_a_lagging_bookie_holds_the_writer_back_without_failing_it() -> None:
-    cluster = FakeCluster(3)
+async def test_a_lagging_bookie_holds_the_writer_back_without_failing_it(cluster: FakeCluster) -> None:
     async with cluster.client(lagging_bytes_max=1000) as client, await client.create_ledger() as ledger:
         slow = cluster.bookies[ledger.metadata.last_segment.ensemble[2]]
         slow.unread = 1001
@@ -210,8 +199,7 @@ async def test_a_bookie_that_is_down_is_replaced_and_its_successor_gets_what_is_
         assert cluster.holders(ledger.ledger_id, 2) >= {after.ensemble[0]}
 
 
-async def test_a_bookie_whose_add_times_out_is_replaced() -> None:
-    cluster = FakeCluster(3)
+async def test_a_bookie_whose_add_times_out_is_replaced(cluster: FakeCluster) -> None:
     async with cluster.client(add_timeout_ms=200) as client:
         ledger = await client.create_ledger(ensemble_size=2, write_quorum_size=2, ack_quorum_size=2)
         silent = ledger.metadata.last_segment.ensemble[1]
@@ -235,9 +223,8 @@ async def test_an_idle_ledger_is_not_watched_until_its_next_add() -> None:
         await eventually_async(lambda: silent not in ledger.metadata.last_segment.ensemble)
 
 
-async def test_an_add_without_its_quorum_fails_when_the_caller_has_waited_long_enough() -> None:
+async def test_an_add_without_its_quorum_fails_when_the_caller_has_waited_long_enough(cluster):
     """However many bookies are to spare: each of them gets `add_timeout_ms` only."""
-    cluster = FakeCluster(3)
     async with cluster.client(add_quorum_timeout_ms=60) as client:
         ledger = await client.create_ledger(ack_quorum_size=3)
         await ledger.append(b"stored")
@@ -266,8 +253,7 @@ async def test_with_a_delayed_change_one_lost_bookie_changes_nothing() -> None:
         assert ledger.metadata.last_segment.ensemble[2] == before[2]
 
 
-async def test_without_a_spare_the_writer_continues_and_uses_the_bookie_again_when_it_returns() -> None:
-    cluster = FakeCluster(3)
+async def test_without_a_spare_the_writer_continues_and_uses_the_bookie_again_when_it_returns(cluster):
     async with cluster.client(add_timeout_ms=200) as client, await client.create_ledger() as ledger:
         down = cluster.bookies[ledger.metadata.last_segment.ensemble[0]]
         down.down = True
@@ -296,8 +282,7 @@ async def test_dead_bookies_that_are_still_registered_do_not_replace_each_other(
         assert {"b4", "b5"} <= set(ledger.metadata.last_segment.ensemble)
 
 
-async def test_a_writer_that_needs_dead_bookies_retries_them_until_one_returns() -> None:
-    cluster = FakeCluster(3)
+async def test_a_writer_that_needs_dead_bookies_retries_them_until_one_returns(cluster: FakeCluster) -> None:
     async with cluster.client() as client:
         ledger = await client.create_ledger(ensemble_size=1, write_quorum_size=1, ack_quorum_size=1)
         for bookie in cluster.bookies.values():
@@ -312,8 +297,7 @@ async def test_a_writer_that_needs_dead_bookies_retries_them_until_one_returns()
         await ledger.close()
 
 
-async def test_without_an_ack_quorum_pending_adds_fail_and_the_ledger_is_closed_at_its_lac() -> None:
-    cluster = FakeCluster(3)
+async def test_without_an_ack_quorum_pending_adds_fail_and_the_ledger_is_closed_at_its_lac(cluster):
     async with cluster.client() as client:
         ledger = await client.create_ledger(ack_quorum_size=3)
         await ledger.append(b"stored")
@@ -325,8 +309,7 @@ async def test_without_an_ack_quorum_pending_adds_fail_and_the_ledger_is_closed_
         assert (metadata.closed, metadata.last_entry_id, metadata.length) == (True, 0, 6)
 
 
-async def test_a_fenced_writer_withdraws_and_leaves_the_metadata_alone() -> None:
-    cluster = FakeCluster(3)
+async def test_a_fenced_writer_withdraws_and_leaves_the_metadata_alone(cluster: FakeCluster) -> None:
     async with cluster.client() as client:
         ledger = await client.create_ledger()
         await ledger.append(b"mine")
@@ -341,8 +324,7 @@ async def test_a_fenced_writer_withdraws_and_leaves_the_metadata_alone() -> None
             ledger.append(b"never")
 
 
-async def test_an_add_after_a_late_fenced_response_fails_as_fenced_and_as_closed() -> None:
-    cluster = FakeCluster(3)
+async def test_an_add_after_a_late_fenced_response_fails_as_fenced_and_as_closed(cluster):
     async with cluster.client() as client:
         ledger = await client.create_ledger()
         await ledger.append(b"stored by two")
@@ -365,8 +347,7 @@ async def test_a_failed_add_fails_all_after_it_and_later_ones_are_refused() -> N
             await ledger.add(b"3")
 
 
-async def test_deferred_adds_count_as_confirmed_after_a_force_only() -> None:
-    cluster = FakeCluster(3)
+async def test_deferred_adds_count_as_confirmed_after_a_force_only(cluster: FakeCluster) -> None:
     async with cluster.client() as client:
         ledger = await client.create_ledger(deferred_sync=True)
         await ledger.force()
@@ -380,8 +361,7 @@ async def test_deferred_adds_count_as_confirmed_after_a_force_only() -> None:
         assert (ledger.metadata.last_entry_id, ledger.metadata.length) == (1, 4)
 
 
-async def test_a_force_fails_if_one_bookie_does() -> None:
-    cluster = FakeCluster(3)
+async def test_a_force_fails_if_one_bookie_does(cluster: FakeCluster) -> None:
     async with cluster.client() as client:
         ledger = await client.create_ledger(deferred_sync=True)
         await ledger.append(b"x")
@@ -391,8 +371,7 @@ async def test_a_force_fails_if_one_bookie_does() -> None:
         assert ledger.last_add_confirmed == -1
 
 
-async def test_the_explicit_lac_is_sent_to_the_write_set_when_no_add_carries_it() -> None:
-    cluster = FakeCluster(3)
+async def test_the_explicit_lac_is_sent_to_the_write_set_when_no_add_carries_it(cluster: FakeCluster) -> None:
     async with cluster.client(explicit_lac_interval_ms=10) as client:
         ledger = await client.create_ledger()
         await ledger.append(b"x")
@@ -405,9 +384,8 @@ async def test_the_explicit_lac_is_sent_to_the_write_set_when_no_add_carries_it(
         await ledger.close()
 
 
-async def test_the_caller_of_an_advanced_ledger_chooses_the_ids() -> None:
+async def test_the_caller_of_an_advanced_ledger_chooses_the_ids(cluster: FakeCluster) -> None:
     """1. Entry 1 waits for entry 0.  2. Ids are used once.  3. A plain add is refused."""
-    cluster = FakeCluster(3)
     async with cluster.client() as client:
         ledger = await client.create_ledger_adv()
         one = ledger.append(b"one", EntryId(1))
@@ -428,8 +406,7 @@ async def test_the_caller_of_an_advanced_ledger_chooses_the_ids() -> None:
         assert (ledger.metadata.last_entry_id, ledger.metadata.length) == (1, 7)
 
 
-async def test_a_client_that_closes_fails_what_is_pending_and_leaves_the_ledger_open() -> None:
-    cluster = FakeCluster(3)
+async def test_a_client_that_closes_fails_what_is_pending_and_leaves_the_ledger_open(cluster):
     async with cluster.client() as other:
         async with cluster.client() as client:
             ledger = await client.create_ledger()
@@ -441,10 +418,7 @@ async def test_a_client_that_closes_fails_what_is_pending_and_leaves_the_ledger_
         assert await _metadata_state(other, ledger) is MetadataState.OPEN
 
 
-async def test_a_broken_invariant_fails_the_handle_and_not_the_program(
-    caplog: pytest.LogCaptureFixture,
-) -> None:
-    cluster = FakeCluster(3)
+async def test_a_broken_invariant_fails_the_handle_and_not_the_program(cluster, caplog):
     async with cluster.client() as client:
         ledger = await client.create_ledger()
         for bookie in cluster.bookies.values():
@@ -461,8 +435,7 @@ async def test_a_broken_invariant_fails_the_handle_and_not_the_program(
         assert ledger.closed
 
 
-async def test_an_invariant_that_a_response_breaks_fails_only_that_handle() -> None:
-    cluster = FakeCluster(3)
+async def test_an_invariant_that_a_response_breaks_fails_only_that_handle(cluster: FakeCluster) -> None:
     async with cluster.client() as client, await client.create_ledger() as other:
         ledger = await client.create_ledger()
         await asyncio.gather(ledger.append(b"x"), other.append(b"x"))
@@ -474,8 +447,7 @@ async def test_an_invariant_that_a_response_breaks_fails_only_that_handle() -> N
         assert (ledger.closed, other.closed) == (True, False)
 
 
-async def test_the_context_manager_does_not_hide_the_error_of_its_body() -> None:
-    cluster = FakeCluster(3)
+async def test_the_context_manager_does_not_hide_the_error_of_its_body(cluster: FakeCluster) -> None:
 
     async def body(client: BookKeeper) -> None:
         async with await client.create_ledger() as ledger:
@@ -494,8 +466,7 @@ async def test_the_context_manager_does_not_hide_the_error_of_its_body() -> None
 @pytest.mark.parametrize("restart_s", [2, 32, 100])
 @pytest.mark.parametrize("fault", ["down", "silent"])
 @pytest.mark.parametrize("delayed", [False, True])
-async def test_a_rolling_restart_without_a_spare_bookie_ends_no_writer(restart_s, fault, delayed) -> None:
-    cluster = FakeCluster(3)
+async def test_a_rolling_restart_without_a_spare_bookie_ends_no_writer(cluster, restart_s, fault, delayed):
     async with (
         cluster.client(delay_ensemble_change=delayed) as client,
         await client.create_ledger() as ledger,
@@ -512,9 +483,8 @@ async def test_a_rolling_restart_without_a_spare_bookie_ends_no_writer(restart_s
 
 
 @pytest.mark.fault("F66")
-async def test_connections_that_broke_while_the_writer_was_idle_do_not_end_it() -> None:
+async def test_connections_that_broke_while_the_writer_was_idle_do_not_end_it(cluster: FakeCluster) -> None:
     """A rebooted machine resets an old connection only when the next add arrives."""
-    cluster = FakeCluster(3)
 
     def fail_once(bookie):
         def add(*_):

@@ -47,8 +47,7 @@ async def _auditor(client: BookKeeper, name: str = "b1", delay_s: int = 0) -> As
         await cancel([running])
 
 
-async def test_every_ledger_of_a_lost_bookie_is_marked_once() -> None:
-    cluster = FakeCluster(3)
+async def test_every_ledger_of_a_lost_bookie_is_marked_once(cluster: FakeCluster) -> None:
     ledger_ids = [await cluster.closed_ledger(count) for count in (1, 5)]
     async with cluster.client() as client:
         open_ledger = await client.create_ledger()
@@ -62,11 +61,8 @@ async def test_every_ledger_of_a_lost_bookie_is_marked_once() -> None:
 
 
 @pytest.mark.parametrize("lists", [("available/readonly", "available"), ("available", "available/readonly")])
-async def test_a_bookie_that_changes_its_list_is_there_all_the_time(
-    lists: tuple[str, str], monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_bookie_that_changes_its_list_is_there_all_the_time(cluster, lists, monkeypatch):
     """Otherwise a worker would give its place in a ledger to another one."""
-    cluster = FakeCluster(3)
     async with cluster.client() as client:
         tree, registration = client.metadata.tree, client.metadata.registration
         before, after = (f"{client.metadata.root}/{parent}/b4" for parent in lists)
@@ -82,8 +78,7 @@ async def test_a_bookie_that_changes_its_list_is_there_all_the_time(
         assert "b4" in await _audit(client).registered()
 
 
-async def test_nothing_is_marked_while_no_bookie_is_registered() -> None:
-    cluster = FakeCluster(3)
+async def test_nothing_is_marked_while_no_bookie_is_registered(cluster: FakeCluster) -> None:
     await cluster.closed_ledger()
     async with cluster.client() as client:
         await _leave(client, "b1", "b2", "b3")
@@ -91,10 +86,7 @@ async def test_nothing_is_marked_while_no_bookie_is_registered() -> None:
         assert await marked_ledgers(client) == {}
 
 
-async def test_a_bookie_that_comes_back_while_ledgers_are_read_is_not_lost(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    cluster = FakeCluster(3)
+async def test_a_bookie_that_comes_back_while_ledgers_are_read_is_not_lost(cluster, monkeypatch):
     await cluster.closed_ledger()
     async with cluster.client() as client:
         audit, registered = _audit(client), await _audit(client).registered()
@@ -106,8 +98,7 @@ async def test_a_bookie_that_comes_back_while_ledgers_are_read_is_not_lost(
         assert await audit.mark(()) == 0, "b2 has its node"
 
 
-async def test_marks_go_when_the_replicas_are_back_or_the_ledger_is_deleted() -> None:
-    cluster = FakeCluster(3)
+async def test_marks_go_when_the_replicas_are_back_or_the_ledger_is_deleted(cluster: FakeCluster) -> None:
     whole, holed, deleted = [await cluster.closed_ledger() for _ in range(3)]
     async with cluster.client() as client:
         await _leave(client, "b2")
@@ -123,8 +114,7 @@ async def test_marks_go_when_the_replicas_are_back_or_the_ledger_is_deleted() ->
         assert whole not in await marked_ledgers(client)
 
 
-async def test_a_mark_that_was_renewed_meanwhile_stays() -> None:
-    cluster = FakeCluster(3)
+async def test_a_mark_that_was_renewed_meanwhile_stays(cluster: FakeCluster) -> None:
     ledger_id = await cluster.closed_ledger()
     async with cluster.client() as client:
         marks = client.metadata.underreplication
@@ -136,8 +126,7 @@ async def test_a_mark_that_was_renewed_meanwhile_stays() -> None:
         assert await marks.read_marker(ledger_id) == UnderreplicatedLedger(("b2", "b3"), 2)
 
 
-async def test_the_auditor_marks_after_the_delay_or_when_it_is_asked() -> None:
-    cluster = FakeCluster(3)
+async def test_the_auditor_marks_after_the_delay_or_when_it_is_asked(cluster: FakeCluster) -> None:
     ledger_id = await cluster.closed_ledger()
     async with cluster.client() as client, _auditor(client, delay_s=3600):
         marks = client.metadata.underreplication
@@ -153,10 +142,7 @@ async def test_the_auditor_marks_after_the_delay_or_when_it_is_asked() -> None:
         assert await marked_ledgers(client) == {ledger_id: ("b2",)}
 
 
-async def test_a_bookie_that_leaves_as_an_audit_starts_gets_its_delay(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    cluster = FakeCluster(3)
+async def test_a_bookie_that_leaves_as_an_audit_starts_gets_its_delay(cluster, monkeypatch):
     ledger_id = await cluster.closed_ledger()
     async with cluster.client() as client:
         maintenance = client.metadata.maintenance
@@ -194,8 +180,7 @@ async def test_a_bookie_is_missed_also_while_very_many_marks_are_checked(
                     await settle()
 
 
-async def test_one_auditor_is_at_work_and_the_next_begins_only_after_it_stopped() -> None:
-    cluster = FakeCluster(3)
+async def test_one_auditor_is_at_work_and_the_next_begins_only_after_it_stopped(cluster: FakeCluster) -> None:
     async with cluster.client() as first, cluster.client() as second, _auditor(first, "b1") as one:
         await eventually_async(lambda: one.active)
         async with _auditor(second, "b2") as other:
@@ -214,8 +199,7 @@ async def test_one_auditor_is_at_work_and_the_next_begins_only_after_it_stopped(
             assert not one.active
 
 
-async def test_an_auditor_of_pulsars_driver_is_respected() -> None:
-    cluster = FakeCluster(3)
+async def test_an_auditor_of_pulsars_driver_is_respected(cluster: FakeCluster) -> None:
     async with cluster.client() as client, cluster.client() as pulsar:
         leader = f"{client.metadata.root}/underreplication/leader"
         await pulsar.metadata.tree.create(leader, b'"p1"', ephemeral=True, parents=True)
@@ -228,8 +212,7 @@ async def test_an_auditor_of_pulsars_driver_is_respected() -> None:
 
 
 @pytest.mark.parametrize("lost", [["b2"], ["b2", "b3"]])
-async def test_no_more_ledgers_are_marked_for_a_bookie_that_returns(lost, monkeypatch):
-    cluster = FakeCluster(3)
+async def test_no_more_ledgers_are_marked_for_a_bookie_that_returns(cluster, lost, monkeypatch):
     ledger_ids = [await cluster.closed_ledger(1)]
     async with cluster.client() as client:
         ledgers = client.metadata.ledgers

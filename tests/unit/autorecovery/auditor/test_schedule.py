@@ -36,8 +36,7 @@ def _check(client: BookKeeper) -> AllLedgersCheck:
     return AllLedgersCheck(client, BookieCheck(client, look), look)
 
 
-async def test_ledgers_whose_bookies_lack_an_entry_are_marked_with_them() -> None:
-    cluster = FakeCluster(3)
+async def test_ledgers_whose_bookies_lack_an_entry_are_marked_with_them(cluster: FakeCluster) -> None:
     whole, holed, emptied, deleted = [await cluster.closed_ledger() for _ in range(4)]
     del cluster.bookies[B2].ledgers[holed][57]
     del cluster.bookies[B2].ledgers[emptied], cluster.bookies[BookieId("b3")].ledgers[emptied]
@@ -49,8 +48,7 @@ async def test_ledgers_whose_bookies_lack_an_entry_are_marked_with_them() -> Non
         assert whole not in await marked_ledgers(client)
 
 
-async def test_bookies_that_are_unavailable_are_left_to_the_audit() -> None:
-    cluster = FakeCluster(3)
+async def test_bookies_that_are_unavailable_are_left_to_the_audit(cluster: FakeCluster) -> None:
     await cluster.closed_ledger()
     async with cluster.client() as client:
         await client.metadata.tree.delete(f"{client.metadata.root}/available/b2", -1)
@@ -84,8 +82,7 @@ async def test_a_bookie_that_is_only_behind_the_writer_lacks_nothing(monkeypatch
         assert await marked_ledgers(client) == {ledger.ledger_id: ("b2",)}
 
 
-async def test_a_check_without_an_answer_is_not_complete() -> None:
-    cluster = FakeCluster(3)
+async def test_a_check_without_an_answer_is_not_complete(cluster: FakeCluster) -> None:
     await cluster.closed_ledger()
     async with cluster.client(read_timeout_ms=20) as client:
         cluster.bookies[B2].down = True
@@ -93,8 +90,7 @@ async def test_a_check_without_an_answer_is_not_complete() -> None:
         assert await marked_ledgers(client) == {}
 
 
-async def test_an_interrupted_check_continues_where_it_was(monkeypatch: pytest.MonkeyPatch) -> None:
-    cluster = FakeCluster(3)
+async def test_an_interrupted_check_continues_where_it_was(cluster, monkeypatch):
     ledger_ids = [await cluster.closed_ledger(1) for _ in range(64)]
     async with cluster.client() as client:
         check, looked = _check(client), list[LedgerId]()
@@ -180,8 +176,7 @@ async def test_a_check_ends_with_the_session_of_its_auditor() -> None:
         assert (await _times(client))[Check.PLACEMENT] is None
 
 
-async def test_no_check_runs_while_autorecovery_is_off() -> None:
-    cluster = FakeCluster(3)
+async def test_no_check_runs_while_autorecovery_is_off(cluster: FakeCluster) -> None:
 
     async def work(after_ms: int | None) -> bool:
         raise AssertionError
@@ -205,8 +200,7 @@ async def _racks(client: BookKeeper, racks: dict[str, str]) -> None:
     await change_racks(client.metadata.tree, change)
 
 
-async def test_replicas_that_are_too_close_together_are_marked_and_moved() -> None:
-    cluster = FakeCluster(3)
+async def test_replicas_that_are_too_close_together_are_marked_and_moved(cluster: FakeCluster) -> None:
     closed = await cluster.closed_ledger(50)
     cluster.bookies[B4] = FakeBookie()
     async with cluster.client() as client:

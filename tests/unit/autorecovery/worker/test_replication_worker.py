@@ -145,8 +145,7 @@ async def test_bookies_that_do_not_list_their_entries_are_asked_for_some() -> No
         assert await bookies_missing_entries(cluster, client, ledger_id) == set()
 
 
-async def test_a_bookie_that_is_there_gets_back_what_it_lacks() -> None:
-    cluster = FakeCluster(3)
+async def test_a_bookie_that_is_there_gets_back_what_it_lacks(cluster: FakeCluster) -> None:
     async with cluster.client() as client:
         ledger_id = await cluster.closed_ledger()
         before = await read_metadata(client, ledger_id)
@@ -172,9 +171,8 @@ async def test_a_read_only_bookie_that_lacks_entries_is_replaced() -> None:
         assert await bookies_missing_entries(cluster, client, ledger_id) == set()
 
 
-async def test_a_bookie_that_leaves_limbo_lists_its_entries_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_bookie_that_leaves_limbo_lists_its_entries_at_once(cluster, monkeypatch):
     """Its refusal does not mean that it lists none: then only some entries of a long ledger would be read."""
-    cluster = FakeCluster(3)
     async with cluster.client() as client:
         ledger_id, replicator = await cluster.closed_ledger(1500), new_ledger_replicator(cluster, client)
         del cluster.bookies[B2].ledgers[ledger_id][3]
@@ -232,8 +230,7 @@ async def test_an_idle_writer_is_fenced_after_its_time_and_a_busy_one_is_not() -
         assert await bookies_missing_entries(cluster, client, ledger.ledger_id) == set()
 
 
-async def test_no_writer_is_fenced_where_no_bookie_could_take_the_replicas() -> None:
-    cluster = FakeCluster(3)
+async def test_no_writer_is_fenced_where_no_bookie_could_take_the_replicas(cluster: FakeCluster) -> None:
     async with cluster.client() as client:
         ledger = await client.create_ledger()
         await ledger.append_many(payloads(5))

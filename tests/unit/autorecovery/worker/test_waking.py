@@ -18,7 +18,7 @@ from tests.unit.autorecovery.helpers import (
     marked_ledgers,
     new_ledger_replicator,
 )
-from tests.unit.client.fake_cluster import FakeBookie, FakeCluster
+from tests.unit.client.fake_cluster import FakeBookie
 
 pytestmark = pytest.mark.instant
 REACTION_S = 2.5
@@ -47,8 +47,7 @@ async def add_spare(cluster, store):
 @pytest.mark.parametrize(
     "awaited", ["marker", "marker in an empty parent", "spare", "space", "lock", "switch"]
 )
-async def test_a_worker_reacts_within_one_poll(awaited, expires):
-    cluster = FakeCluster(3)
+async def test_a_worker_reacts_within_one_poll(cluster, awaited, expires):
     ledger_id = await cluster.closed_ledger(3)
     async with cluster.client() as client, cluster.client() as other:
         store, marks = other.metadata, other.metadata.underreplication
@@ -89,8 +88,7 @@ async def test_a_worker_reacts_within_one_poll(awaited, expires):
 
 
 @pytest.mark.parametrize("change", ["none", "deletion", "return", "end of maintenance", "further loss"])
-async def test_a_blocked_ledger_skips_an_attempt_only_if_nothing_has_changed(change):
-    cluster = FakeCluster(3)
+async def test_a_blocked_ledger_skips_an_attempt_only_if_nothing_has_changed(cluster, change):
     ledger_id = await cluster.closed_ledger(3)
     async with cluster.client() as client:
         store = client.metadata
@@ -118,8 +116,7 @@ async def test_a_blocked_ledger_skips_an_attempt_only_if_nothing_has_changed(cha
             assert worker.statistics.ledgers.failed + worker.statistics.restored == 2
 
 
-async def test_the_task_rate_limit_spaces_out_the_ledgers_also_after_an_idle_period():
-    cluster = FakeCluster(3)
+async def test_the_task_rate_limit_spaces_out_the_ledgers_also_after_an_idle_period(cluster):
     for _ in range(6):
         await cluster.closed_ledger(1)
     async with cluster.client() as client, running(cluster, client, ledgers_per_s=0.1) as worker:

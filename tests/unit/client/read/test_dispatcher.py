@@ -27,30 +27,25 @@ async def _read(reader: LedgerReader, entry_id: int) -> Entry:
     return entry
 
 
-async def test_reads_of_one_event_loop_iteration_are_sent_as_one_request() -> None:
-    cluster = FakeCluster(3)
+async def test_reads_of_one_event_loop_iteration_are_sent_as_one_request(cluster: FakeCluster) -> None:
     ledger_id = await cluster.closed_ledger(30)
-    async with cluster.client() as client:
-        reader = await client.open_ledger(ledger_id)
+    async with cluster.reader(ledger_id) as reader:
         wanted = [9, 2, 25, 2]
         found = await asyncio.gather(*(_read(reader, entry_id) for entry_id in wanted))
         assert [entry.payload for entry in found] == [payloads(30)[entry_id] for entry_id in wanted]
         assert _asked(cluster) == [[2, 9, 25]]
 
 
-async def test_sequential_single_reads_use_each_bookie_for_32_entries() -> None:
-    cluster = FakeCluster(3)
+async def test_sequential_single_reads_use_each_bookie_for_32_entries(cluster: FakeCluster) -> None:
     ledger_id = await cluster.closed_ledger(96)
-    async with cluster.client() as client:
-        reader = await client.open_ledger(ledger_id)
+    async with cluster.reader(ledger_id) as reader:
         with patch.object(SegmentRead, "__init__", _not_needed):
             assert [(await _read(reader, e)).payload for e in range(96)] == payloads(96)
         asked = sorted([entry_id for (entry_id,) in bookie.reads] for bookie in cluster.bookies.values())
         assert asked == [list(range(first, first + 32)) for first in (0, 32, 64)]
 
 
-async def test_a_bookie_that_failed_recently_gets_no_single_reads() -> None:
-    cluster = FakeCluster(3)
+async def test_a_bookie_that_failed_recently_gets_no_single_reads(cluster: FakeCluster) -> None:
     ledger_id = await cluster.closed_ledger(96)
     async with cluster.client() as client:
         reader = await client.open_ledger(ledger_id)
@@ -60,8 +55,7 @@ async def test_a_bookie_that_failed_recently_gets_no_single_reads() -> None:
         assert cluster.bookies[BookieId("b2")].reads == []
 
 
-async def test_a_bookie_that_fails_during_a_sequence_gets_no_further_reads() -> None:
-    cluster = FakeCluster(3)
+async def test_a_bookie_that_fails_during_a_sequence_gets_no_further_reads(cluster: FakeCluster) -> None:
     ledger_id = await cluster.closed_ledger(30)
     async with cluster.client() as client:
         reader = await client.open_ledger(ledger_id)
@@ -72,22 +66,18 @@ async def test_a_bookie_that_fails_during_a_sequence_gets_no_further_reads() -> 
         assert bookie.reads == [[0]]
 
 
-async def test_a_request_that_cannot_be_sent_uses_the_general_path() -> None:
-    cluster = FakeCluster(3)
+async def test_a_request_that_cannot_be_sent_uses_the_general_path(cluster: FakeCluster) -> None:
     ledger_id = await cluster.closed_ledger(30)
-    async with cluster.client() as client:
-        reader = await client.open_ledger(ledger_id)
+    async with cluster.reader(ledger_id) as reader:
         with patch.object(FakeChannel, "request_entry", side_effect=RuntimeError("a defect")):
             assert [(await _read(reader, e)).payload for e in range(3)] == payloads(3)
         with patch.object(SegmentRead, "__init__", _not_needed):
             assert [(await _read(reader, e)).payload for e in range(3)] == payloads(3)
 
 
-async def test_reads_are_coalesced_once_concurrent_ones_have_been_seen() -> None:
-    cluster = FakeCluster(3)
+async def test_reads_are_coalesced_once_concurrent_ones_have_been_seen(cluster: FakeCluster) -> None:
     ledger_id = await cluster.closed_ledger(30)
-    async with cluster.client() as client:
-        reader = await client.open_ledger(ledger_id)
+    async with cluster.reader(ledger_id) as reader:
         await _read(reader, 0)
         await asyncio.gather(*(_read(reader, entry_id) for entry_id in range(10, 20)))
         assert _asked(cluster) == [[0], [10], list(range(11, 20))]
@@ -95,22 +85,18 @@ async def test_reads_are_coalesced_once_concurrent_ones_have_been_seen() -> None
         assert _asked(cluster)[3:] == [list(range(20, 30))]
 
 
-async def test_many_reads_are_shared_among_the_bookies() -> None:
-    cluster = FakeCluster(3)
+async def test_many_reads_are_shared_among_the_bookies(cluster: FakeCluster) -> None:
     ledger_id = await cluster.closed_ledger(90)
-    async with cluster.client() as client:
-        reader = await client.open_ledger(ledger_id)
+    async with cluster.reader(ledger_id) as reader:
         found = await asyncio.gather(*(_read(reader, entry_id) for entry_id in range(90)))
         assert [entry.payload for entry in found] == payloads(90)
         assert [bookie.reads for bookie in cluster.bookies.values() if len(bookie.reads) != 1] == []
         assert _asked(cluster) == [list(range(first, first + 30)) for first in (0, 30, 60)]
 
 
-async def test_a_bookie_with_outstanding_reads_gets_no_more_while_others_are_idle() -> None:
-    cluster = FakeCluster(3)
+async def test_a_bookie_with_outstanding_reads_gets_no_more_while_others_are_idle(cluster):
     ledger_id = await cluster.closed_ledger(90)
-    async with cluster.client() as client:
-        reader = await client.open_ledger(ledger_id)
+    async with cluster.reader(ledger_id) as reader:
         for bookie in cluster.bookies.values():
             bookie.silent = True
         waiting = asyncio.gather(_read(reader, 0), _read(reader, 1))
@@ -126,12 +112,10 @@ async def test_a_bookie_with_outstanding_reads_gets_no_more_while_others_are_idl
         assert [entry.payload for entry in await waiting] == payloads(2)
 
 
-async def test_an_entry_that_takes_long_holds_up_no_other() -> None:
-    cluster = FakeCluster(3)
+async def test_an_entry_that_takes_long_holds_up_no_other(cluster: FakeCluster) -> None:
     ledger_id = await cluster.closed_ledger(30)
     told: list[Any] = []
-    async with cluster.client() as client:
-        reader = await client.open_ledger(ledger_id)
+    async with cluster.reader(ledger_id) as reader:
         bodies = next(iter(cluster.bookies.values())).ledgers[ledger_id]
         with patch.object(FakeChannel, "request_entries", lambda *arguments: told.append(arguments[-1])):
             reads = [asyncio.create_task(_read(reader, entry_id)) for entry_id in (3, 4, 5)]
@@ -150,13 +134,11 @@ def _not_needed(*_arguments: Any, **_options: Any) -> None:
 @pytest.mark.parametrize("write_quorum_size", [2, 3])
 @pytest.mark.parametrize("trouble", ["absent", "damaged", "another", "short", "down"])
 async def test_a_read_that_fails_on_the_first_bookie_succeeds_on_the_next(
-    write_quorum_size: int, trouble: str
-) -> None:
+    cluster, write_quorum_size, trouble
+):
     """None is asked twice."""
-    cluster = FakeCluster(3)
     ledger_id = await cluster.closed_ledger(30, write_quorum_size=write_quorum_size)
-    async with cluster.client() as client:
-        reader = await client.open_ledger(ledger_id)
+    async with cluster.reader(ledger_id) as reader:
         await _read(reader, 1)  # from now on, one by one: the same bookie has entry 4
         (first,) = [bookie for bookie in cluster.bookies.values() if bookie.reads]
         first.reads.clear()
@@ -172,11 +154,9 @@ async def test_a_read_that_fails_on_the_first_bookie_succeeds_on_the_next(
         assert _asked(cluster) == [[4], [4]]
 
 
-async def test_reads_that_succeed_on_their_first_bookie_need_no_task() -> None:
-    cluster = FakeCluster(3)
+async def test_reads_that_succeed_on_their_first_bookie_need_no_task(cluster: FakeCluster) -> None:
     ledger_id = await cluster.closed_ledger(30)
-    async with cluster.client() as client:
-        reader = await client.open_ledger(ledger_id)
+    async with cluster.reader(ledger_id) as reader:
         await asyncio.gather(_read(reader, 0), _read(reader, 1))  # the first single read sets this path up
         assert reader._dispatcher is not None
         with (
@@ -197,12 +177,10 @@ def _answer_at_once(self: FakeChannel, ledger_id: int, entry_ids: list[int], the
 
 
 @pytest.mark.parametrize("write_quorum_size", [2, 3])
-async def test_a_read_also_goes_to_another_bookie_while_the_first_one_hangs(write_quorum_size: int) -> None:
+async def test_a_read_also_goes_to_another_bookie_while_the_first_one_hangs(cluster, write_quorum_size):
     """Each is asked once, and the late answer of the first one counts."""
-    cluster = FakeCluster(3)
     ledger_id = await cluster.closed_ledger(30, write_quorum_size=write_quorum_size)
-    async with cluster.client(speculative_read_timeout_ms=20, read_timeout_ms=3_600_000) as client:
-        reader = await client.open_ledger(ledger_id)
+    async with cluster.reader(ledger_id, speculative_read_timeout_ms=20, read_timeout_ms=3_600_000) as reader:
         for bookie in cluster.bookies.values():
             bookie.reads.clear()
             bookie.silent = True
@@ -215,11 +193,9 @@ async def test_a_read_also_goes_to_another_bookie_while_the_first_one_hangs(writ
         assert _asked(cluster) == [[5]] * write_quorum_size
 
 
-async def test_a_client_that_closes_ends_reads_that_wait() -> None:
-    cluster = FakeCluster(3)
+async def test_a_client_that_closes_ends_reads_that_wait(cluster: FakeCluster) -> None:
     ledger_id = await cluster.closed_ledger(30)
-    async with cluster.client() as client:
-        reader = await client.open_ledger(ledger_id)
+    async with cluster.reader(ledger_id) as reader:
 
         def closed(*_arguments: Any) -> None:
             raise ClientClosedError("closed")
@@ -232,13 +208,11 @@ async def test_a_client_that_closes_ends_reads_that_wait() -> None:
             await _read(reader, 5)
 
 
-async def test_an_entry_that_is_lost_fails_its_own_reader_only() -> None:
-    cluster = FakeCluster(3)
+async def test_an_entry_that_is_lost_fails_its_own_reader_only(cluster: FakeCluster) -> None:
     ledger_id = await cluster.closed_ledger(30)
     for bookie in cluster.bookies.values():
         del bookie.ledgers[ledger_id][7]
-    async with cluster.client() as client:
-        reader = await client.open_ledger(ledger_id)
+    async with cluster.reader(ledger_id) as reader:
         reads = (_read(reader, entry_id) for entry_id in (3, 7, 7, 11))
         three, seven, again, eleven = await asyncio.gather(*reads, return_exceptions=True)
         assert isinstance(seven, NoSuchEntryError)
@@ -249,11 +223,9 @@ async def test_an_entry_that_is_lost_fails_its_own_reader_only() -> None:
         assert (three.payload, eleven.payload) == (payloads(30)[3], payloads(30)[11])
 
 
-async def test_cancelling_a_read_does_not_affect_another_read_of_the_same_entry() -> None:
-    cluster = FakeCluster(3)
+async def test_cancelling_a_read_does_not_affect_another_read_of_the_same_entry(cluster: FakeCluster) -> None:
     ledger_id = await cluster.closed_ledger(30)
-    async with cluster.client() as client:
-        reader = await client.open_ledger(ledger_id)
+    async with cluster.reader(ledger_id) as reader:
         called_off, kept = (asyncio.create_task(_read(reader, 5)) for _ in range(2))
         await asyncio.sleep(0)
         called_off.cancel()
@@ -291,8 +263,7 @@ async def test_a_defect_reaches_the_waiting_callers(where: str) -> None:
         if where == "channel"
         else [(coalesced, "settle_reads"), (SegmentRead, "record_response")]
     )
-    async with cluster.client() as client:
-        reader = await client.open_ledger(ledger_id)
+    async with cluster.reader(ledger_id) as reader:
         with ExitStack() as patches:
             for owner, name in broken:
                 patches.enter_context(patch.object(owner, name, defect))

@@ -35,9 +35,8 @@ async def _written_without(
     ("sizes", "copies"), [({}, COUNT), ({"write_quorum_size": 2, "ack_quorum_size": 1}, 67)]
 )
 async def test_a_bookie_that_was_unavailable_gets_what_it_missed_although_the_ledger_is_closed(
-    sizes: dict[str, int], copies: int
-) -> None:
-    cluster = FakeCluster(3)
+    cluster, sizes, copies
+):
     async with cluster.client() as client:
         ledger, _, bookie = await _written_without(cluster, client, **sizes)
         bookie.down = False
@@ -48,8 +47,7 @@ async def test_a_bookie_that_was_unavailable_gets_what_it_missed_although_the_le
             assert body in [entries.get(entry_id) for entries in others]
 
 
-async def test_a_bookie_that_comes_back_to_an_open_ledger_gets_what_it_missed() -> None:
-    cluster = FakeCluster(3)
+async def test_a_bookie_that_comes_back_to_an_open_ledger_gets_what_it_missed(cluster: FakeCluster) -> None:
     async with cluster.client(add_timeout_ms=50) as client:
         ledger, _, bookie = await _written_without(cluster, client)
         bookie.down = False
@@ -57,8 +55,7 @@ async def test_a_bookie_that_comes_back_to_an_open_ledger_gets_what_it_missed() 
         assert not ledger.closed
 
 
-async def test_a_client_that_closes_sends_replicas_first() -> None:
-    cluster = FakeCluster(3)
+async def test_a_client_that_closes_sends_replicas_first(cluster: FakeCluster) -> None:
     async with cluster.client() as client:
         ledger, _, bookie = await _written_without(cluster, client)
         await ledger.close()
@@ -67,10 +64,7 @@ async def test_a_client_that_closes_sends_replicas_first() -> None:
 
 
 @pytest.mark.parametrize("trouble", ["down", "silent"])
-async def test_replicas_that_cannot_be_sent_before_the_close_are_logged_in_one_line(
-    trouble: str, caplog: pytest.LogCaptureFixture
-) -> None:
-    cluster = FakeCluster(3)
+async def test_replicas_that_cannot_be_sent_before_the_close_are_logged_in_one_line(cluster, trouble, caplog):
     async with cluster.client(copies_linger_ms=10) as client:
         ledger, bookie_id, bookie = await _written_without(cluster, client)
         bookie.down, bookie.silent = trouble == "down", trouble == "silent"
@@ -84,10 +78,7 @@ async def test_replicas_that_cannot_be_sent_before_the_close_are_logged_in_one_l
     )
 
 
-async def test_a_bookie_that_rejects_some_entries_still_receives_the_others(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    cluster = FakeCluster(3)
+async def test_a_bookie_that_rejects_some_entries_still_receives_the_others(cluster, monkeypatch):
     async with cluster.client() as client:
         ledger, _, bookie = await _written_without(cluster, client)
         take = bookie.add
@@ -99,8 +90,7 @@ async def test_a_bookie_that_rejects_some_entries_still_receives_the_others(
         await eventually_async(lambda: _held(bookie, ledger) == COUNT - 2)
 
 
-async def test_an_entry_without_a_source_does_not_block_the_others() -> None:
-    cluster = FakeCluster(3)
+async def test_an_entry_without_a_source_does_not_block_the_others(cluster: FakeCluster) -> None:
     async with cluster.client() as client:
         ledger, _, bookie = await _written_without(cluster, client)
         for other in cluster.bookies.values():
@@ -110,8 +100,7 @@ async def test_an_entry_without_a_source_does_not_block_the_others() -> None:
         await eventually_async(lambda: _held(bookie, ledger) == COUNT - 1)
 
 
-async def test_nothing_is_sent_while_another_program_recovers_the_ledger() -> None:
-    cluster = FakeCluster(3)
+async def test_nothing_is_sent_while_another_program_recovers_the_ledger(cluster: FakeCluster) -> None:
     async with cluster.client(copies_linger_ms=60_000) as client:
         ledger, _, bookie = await _written_without(cluster, client)
         found = await client.metadata.ledgers.read(ledger.ledger_id)
@@ -123,8 +112,7 @@ async def test_nothing_is_sent_while_another_program_recovers_the_ledger() -> No
 
 
 @pytest.mark.parametrize("back", [True, False], ids=["back when it is fenced", "back later"])
-async def test_recovery_sends_the_replicas_that_a_dead_writer_left_missing(back: bool) -> None:
-    cluster = FakeCluster(3)
+async def test_recovery_sends_the_replicas_that_a_dead_writer_left_missing(cluster, back):
     async with cluster.client(copies_linger_ms=0) as client:
         ledger, _, bookie = await _written_without(cluster, client)
         await ledger.append_many(payloads(COUNT, COUNT))  # confirms the first ones
@@ -155,9 +143,8 @@ async def test_a_replaced_bookie_receives_only_the_entries_of_its_own_segment() 
 
 @pytest.mark.parametrize("lacks_entries", [False, True])
 async def test_the_backlog_of_a_read_only_bookie_excludes_the_confirmed_entries_that_it_has(
-    lacks_entries: bool, caplog: pytest.LogCaptureFixture
-) -> None:
-    cluster = FakeCluster(3)
+    cluster, lacks_entries, caplog
+):
     async with cluster.client(copies_linger_ms=0) as client:
         ledger, bookie_id, bookie = await _written_without(cluster, client)
         await ledger.append_many(payloads(COUNT, COUNT))

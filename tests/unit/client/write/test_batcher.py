@@ -45,8 +45,7 @@ async def test_adds_of_all_ledgers_with_the_same_bookies_leave_as_one_block() ->
             assert [entry.payload async for entry in reader.entries()] == [b"first", b"%d" % ledger.ledger_id]
 
 
-async def test_a_client_that_closes_fails_the_adds_of_every_ledger() -> None:
-    cluster = FakeCluster(3)
+async def test_a_client_that_closes_fails_the_adds_of_every_ledger(cluster: FakeCluster) -> None:
     async with cluster.client() as client:
         ledgers = await _ledgers(client, 3)
 
@@ -60,8 +59,7 @@ async def test_a_client_that_closes_fails_the_adds_of_every_ledger() -> None:
         assert all(ledger.closed for ledger in ledgers)
 
 
-async def test_a_lagging_bookie_holds_back_every_ledger_that_needs_it() -> None:
-    cluster = FakeCluster(3)
+async def test_a_lagging_bookie_holds_back_every_ledger_that_needs_it(cluster: FakeCluster) -> None:
     async with cluster.client(lagging_bytes_max=1000) as client:
         ledgers = await _ledgers(client, 2)
         slow = cluster.bookies[ledgers[0].metadata.last_segment.ensemble[2]]
@@ -74,8 +72,7 @@ async def test_a_lagging_bookie_holds_back_every_ledger_that_needs_it() -> None:
         await asyncio.gather(*waiting)
 
 
-async def test_a_defect_in_one_writer_stops_no_other() -> None:
-    cluster = FakeCluster(3)
+async def test_a_defect_in_one_writer_stops_no_other(cluster: FakeCluster) -> None:
     async with cluster.client() as client:
         broken, *others = await _ledgers(client, 3)
         broken._adds.ordinary = False

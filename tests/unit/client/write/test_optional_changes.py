@@ -98,8 +98,7 @@ async def test_a_slow_bookie_is_replaced_while_adds_continue(monkeypatch, ensemb
 
 
 @pytest.mark.parametrize("fault", ["refuse", "silent", "down"])
-async def test_a_spare_that_stores_nothing_does_not_join(monkeypatch, fault):
-    cluster = FakeCluster(3)
+async def test_a_spare_that_stores_nothing_does_not_join(cluster, monkeypatch, fault):
     async with cluster.client() as client:
         ledger = await client.create_ledger(ensemble_size=2, write_quorum_size=2)
         segments = ledger.metadata.segments
