@@ -1,7 +1,11 @@
 """Registers a writable, a read-only and a lost bookie in a metadata store."""
 
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+
 from bkctl.formats.cookie import make_cookie
 from bkctl.formats.service_info import BookieServiceInfo, Endpoint
+from bkctl.metadata.drivers.memory import MemoryTree
 from bkctl.metadata.registration import RegistrationManager
 from bkctl.metadata.store import MetadataStore
 from bkctl.types import BookieId
@@ -20,3 +24,14 @@ async def with_bookies(store: MetadataStore) -> None:
         await store.cookies.create(bookie_id, make_cookie(bookie_id, ["/j"], ["/l"], None))
     await register(store, ALIVE)
     await register(store, READONLY, readonly=True)
+
+
+@asynccontextmanager
+async def new_store(uri: str = "memory:///ledgers") -> AsyncIterator[MetadataStore]:
+    """Yield the store of a new cluster, and close it afterwards."""
+    tree = MemoryTree() if uri.startswith("memory:") else None
+    store = await MetadataStore.open(uri, create=True, tree=tree)
+    try:
+        yield store
+    finally:
+        await store.close()

@@ -1,41 +1,25 @@
 """Past events and racks, as read from the metadata tree."""
 
-import asyncio
-from collections.abc import Awaitable, Callable
-
 import pytest
 
 from bkctl.errors import CorruptDataError
 from bkctl.formats import underreplication
 from bkctl.formats.underreplication import UnderreplicatedLedger
-from bkctl.metadata.drivers.memory import MemoryTree
 from bkctl.metadata.rack_mapping import read_racks
-from bkctl.metadata.store import MetadataStore
 from bkctl.monitoring.past_events import ledger_creation_events, past_events
 from bkctl.monitoring.snapshot import Endpoint
 from bkctl.monitoring.sources.racks import rack_of
 from bkctl.placement.rack_aware import DEFAULT_RACK
 from bkctl.types import LedgerId
 from tests.unit.monitoring.fake_source import ledger
-from tests.unit.monitoring.registrations import ALIVE, LOST, READONLY, with_bookies
+from tests.unit.monitoring.registrations import ALIVE, LOST, READONLY, new_store, with_bookies
 from tests.unit.monitoring.snapshots import bookie
 
 MARKED_MS = 1_700_000_000_000
 
 
-def play(story: Callable[[MetadataStore], Awaitable[None]]) -> None:
-    async def opened() -> None:
-        store = await MetadataStore.open("memory:///ledgers", create=True, tree=MemoryTree())
-        try:
-            await story(store)
-        finally:
-            await store.close()
-
-    asyncio.run(opened())
-
-
-def test_the_past_is_what_nodes_were_made_oldest_first() -> None:
-    async def story(store: MetadataStore) -> None:
+async def test_the_past_is_what_nodes_were_made_oldest_first() -> None:
+    async with new_store() as store:
         tree, root = store.tree, store.root
         await with_bookies(store)
         mark = underreplication.encode_ledger(UnderreplicatedLedger((LOST,), MARKED_MS))
@@ -63,11 +47,9 @@ def test_the_past_is_what_nodes_were_made_oldest_first() -> None:
         since_ms = MARKED_MS + 1
         assert "ledger_marked" not in [event.kind for event in await past_events(tree, root, since_ms)]
 
-    play(story)
 
-
-def test_many_marks_that_say_the_same_are_one_event() -> None:
-    async def story(store: MetadataStore) -> None:
+async def test_many_marks_that_say_the_same_are_one_event() -> None:
+    async with new_store() as store:
         for ledger_id in range(300):
             await store.underreplication.add_missing(LedgerId(ledger_id), [LOST], MARKED_MS + ledger_id)
         await store.underreplication.add_missing(LedgerId(7), [ALIVE], MARKED_MS + 7)
@@ -77,18 +59,14 @@ def test_many_marks_that_say_the_same_are_one_event() -> None:
             (MARKED_MS + 7, "ledger_marked", f"is missing replicas on {LOST}, {ALIVE}"),
         ]
 
-    play(story)
 
-
-def test_a_new_cluster_has_no_past() -> None:
-    async def story(store: MetadataStore) -> None:
+async def test_a_new_cluster_has_no_past() -> None:
+    async with new_store() as store:
         assert await past_events(store.tree, store.root, 0) == []
 
-    play(story)
 
-
-def test_ledgers_are_reported_by_the_time_of_their_creation() -> None:
-    async def story(store: MetadataStore) -> None:
+async def test_ledgers_are_reported_by_the_time_of_their_creation() -> None:
+    async with new_store() as store:
         for ledger_id, ctime_ms in ((1, 30), (2, 20), (3, 40)):
             await store.ledgers.create(
                 ledger((0, 1), ctime_ms=ctime_ms), LedgerId(ledger_id), creator_token=7
@@ -101,11 +79,9 @@ def test_ledgers_are_reported_by_the_time_of_their_creation() -> None:
         assert [e.subject for e in await ledger_creation_events(store.ledgers, 25, 10)] == ["1", "3"]
         assert [e.subject for e in await ledger_creation_events(store.ledgers, 0, 2)] == ["2", "3"]
 
-    play(story)
 
-
-def test_ledgers_are_read_backwards_until_they_are_too_old(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def story(store: MetadataStore) -> None:
+async def test_ledgers_are_read_backwards_until_they_are_too_old(monkeypatch: pytest.MonkeyPatch) -> None:
+    async with new_store() as store:
         for number in range(400):
             made = ledger((0, 1), ctime_ms=1_000 + number)
             await store.ledgers.create(made, LedgerId(number), creator_token=7)
@@ -121,11 +97,9 @@ def test_ledgers_are_read_backwards_until_they_are_too_old(monkeypatch: pytest.M
         assert [event.subject for event in found] == [str(number) for number in range(390, 400)]
         assert len(asked) == 128
 
-    play(story)
 
-
-def test_racks_come_from_the_mapping_by_id_host_or_address() -> None:
-    async def story(store: MetadataStore) -> None:
+async def test_racks_come_from_the_mapping_by_id_host_or_address() -> None:
+    async with new_store() as store:
         assert await read_racks(store.tree) == {}
         mapping = b'{"g": {"b1:3181": {"rack": "r1"}, "10.0.0.2:3181": {"rack": "/r2"}, "x": {"rack": ""}}}'
         await store.tree.create("/bookies", mapping)
@@ -137,5 +111,3 @@ def test_racks_come_from_the_mapping_by_id_host_or_address() -> None:
         await store.tree.set("/bookies", b"nonsense", -1)
         with pytest.raises(CorruptDataError):
             await read_racks(store.tree)
-
-    play(story)

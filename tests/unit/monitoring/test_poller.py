@@ -2,9 +2,9 @@
 
 import asyncio
 import itertools
-from collections.abc import Callable, Coroutine
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 from dataclasses import replace
-from typing import Any
 
 import pytest
 
@@ -19,8 +19,9 @@ from bkctl.monitoring.snapshot import BookieState, LedgerQuery, Replication, Sev
 from bkctl.monitoring.sources.api import Member
 from bkctl.types import BookieId, EntryId, LedgerId, LedgerMetadata, MetadataState, Segment, Versioned
 from tests.support.polling import eventually_async
-from tests.support.virtual_time import InstantLoop
 from tests.unit.monitoring.fake_source import FakeClock, FakeSource, bookie_id, ledger
+
+pytestmark = pytest.mark.instant
 
 # All answer at once, also where the machine halts meanwhile.
 QUICK = PollerSettings(refresh_wait_ms=600_000, timeout_ms=600_000, slice_pause_ms=0)
@@ -46,24 +47,21 @@ class Stage:
         return await self.collector.collect_once()
 
 
-def staged(story: Callable[[Stage], Coroutine[Any, Any, None]], settings: PollerSettings = QUICK) -> None:
-    async def run() -> None:
-        stage = Stage(settings)
-        try:
-            await story(stage)
-        finally:
-            await stage.collector.close()
-
-    with asyncio.Runner(loop_factory=InstantLoop) as runner:
-        runner.run(run())
+@asynccontextmanager
+async def staged(settings: PollerSettings = QUICK) -> AsyncIterator[Stage]:
+    stage = Stage(settings)
+    try:
+        yield stage
+    finally:
+        await stage.collector.close()
 
 
 def codes(snapshot: Snapshot) -> list[tuple[str, str]]:
     return [(problem.code, problem.subject) for problem in snapshot.problems]
 
 
-def test_a_dead_proxy_is_named_and_no_bookie_is_called_down() -> None:
-    async def story(stage: Stage) -> None:
+async def test_a_dead_proxy_is_named_and_no_bookie_is_called_down() -> None:
+    async with staged() as stage:
         await stage.after()
         stage.source.fails["members", None] = TimeoutError()
         stage.source.proxy_failure = "the proxy has failed"
@@ -75,22 +73,18 @@ def test_a_dead_proxy_is_named_and_no_bookie_is_called_down() -> None:
         assert "down" not in found.describe_bookies()
         assert {event.kind for event in found.events} == {"metadata_unreachable", "bookies_unreachable"}
 
-    staged(story)
 
-
-def test_a_healthy_cluster_has_no_problem_and_no_event() -> None:
-    async def story(stage: Stage) -> None:
+async def test_a_healthy_cluster_has_no_problem_and_no_event() -> None:
+    async with staged() as stage:
         for _ in range(3):
             snapshot = await stage.after()
         assert [b.condition for b in snapshot.bookies] == ["rw"] * 3
         assert (snapshot.problems, snapshot.events, snapshot.state) == ((), (), "ok")
         assert snapshot.membership.age_ms(snapshot.taken_ms) == 0
 
-    staged(story)
 
-
-def test_a_bookie_that_dies_is_down_at_the_next_refresh_and_lost_once_its_session_ends() -> None:
-    async def story(stage: Stage) -> None:
+async def test_a_bookie_that_dies_is_down_at_the_next_refresh_and_lost_once_its_session_ends() -> None:
+    async with staged() as stage:
         await stage.after()
         stage.source.stop(1)
         down = await stage.after()
@@ -105,11 +99,9 @@ def test_a_bookie_that_dies_is_down_at_the_next_refresh_and_lost_once_its_sessio
         ]
         assert lost.state == "unhealthy"
 
-    staged(story)
 
-
-def test_what_cannot_be_read_again_keeps_its_value_and_reports_since_when() -> None:
-    async def story(stage: Stage) -> None:
+async def test_what_cannot_be_read_again_keeps_its_value_and_reports_since_when() -> None:
+    async with staged() as stage:
         first = await stage.after()
         stage.source.stop(0)
         failing = await stage.after()
@@ -120,11 +112,9 @@ def test_what_cannot_be_read_again_keeps_its_value_and_reports_since_when() -> N
         assert space.failing_since_ms == failing.taken_ms
         assert "connection refused" in str(space.error)
 
-    staged(story)
 
-
-def test_a_bookie_that_hangs_delays_no_other_and_is_queried_once() -> None:
-    async def story(stage: Stage) -> None:
+async def test_a_bookie_that_hangs_delays_no_other_and_is_queried_once() -> None:
+    async with staged(HASTY) as stage:
         stage.source.fails["space", bookie_id(2)] = True
         for _ in range(3):
             snapshot = await stage.after()
@@ -132,22 +122,18 @@ def test_a_bookie_that_hangs_delays_no_other_and_is_queried_once() -> None:
         assert snapshot.bookies[0].space.age_ms(snapshot.taken_ms) == 0
         assert stage.source.calls.count("space") == 2 * 3 + 1
 
-    staged(story, HASTY)
 
-
-def test_an_answer_that_takes_too_long_is_a_failure() -> None:
-    async def story(stage: Stage) -> None:
+async def test_an_answer_that_takes_too_long_is_a_failure() -> None:
+    async with staged() as stage:
         stage.collector = ClusterPoller(stage.source, replace(QUICK, timeout_ms=20), stage.clock)
         stage.source.fails["space", bookie_id(2)] = True
         snapshot = await stage.after()
         assert snapshot.bookies[2].space.error == "no response within 0.04 s"  # two probes
         assert snapshot.bookies[2].condition == "down"
 
-    staged(story)
 
-
-def test_a_metadata_store_that_is_gone_leaves_the_old_list_and_one_problem() -> None:
-    async def story(stage: Stage) -> None:
+async def test_a_metadata_store_that_is_gone_leaves_the_old_list_and_one_problem() -> None:
+    async with staged() as stage:
         await stage.after()
         for what in ("members", "replication", "ledger_ranges"):
             stage.source.fails[what, None] = MetadataUnreachableError("zk1:2181: connection loss")
@@ -160,17 +146,13 @@ def test_a_metadata_store_that_is_gone_leaves_the_old_list_and_one_problem() -> 
         assert back.problems == ()
         assert [event.kind for event in back.events] == ["metadata_unreachable", "metadata_reachable"]
 
-    staged(story)
 
-
-def test_nothing_ever_read_is_a_snapshot_too() -> None:
-    async def story(stage: Stage) -> None:
+async def test_nothing_ever_read_is_a_snapshot_too() -> None:
+    async with staged() as stage:
         stage.source.fails["members", None] = MetadataUnreachableError("no route to host")
         snapshot = await stage.after()
         assert (snapshot.membership.value, snapshot.bookies) == (None, ())
         assert codes(snapshot) == [("METADATA_UNREACHABLE", "")]
-
-    staged(story)
 
 
 class SlowToList(FakeSource):
@@ -181,8 +163,8 @@ class SlowToList(FakeSource):
         return await super().members()
 
 
-def test_bookies_whose_list_comes_late_in_the_first_refresh_are_not_new() -> None:
-    async def story(stage: Stage) -> None:
+async def test_bookies_whose_list_comes_late_in_the_first_refresh_are_not_new() -> None:
+    async with staged() as stage:
         source = SlowToList(ledgers={LedgerId(7): ledger((0, 1, 2))})
         source.add_bookies(3)
         stage.collector = ClusterPoller(source, replace(QUICK, refresh_wait_ms=300), stage.clock)
@@ -192,23 +174,19 @@ def test_bookies_whose_list_comes_late_in_the_first_refresh_are_not_new() -> Non
         second = await stage.after()
         assert (second.membership.value, second.events) == (3, ())
 
-    staged(story)
-
 
 @pytest.mark.parametrize("state", [BookieState.READONLY, BookieState.LOST])
-def test_without_a_writable_bookie_the_cluster_is_unhealthy(state: BookieState) -> None:
-    async def story(stage: Stage) -> None:
+async def test_without_a_writable_bookie_the_cluster_is_unhealthy(state: BookieState) -> None:
+    async with staged() as stage:
         for number in range(3):
             stage.source.set_state(number, state)
         snapshot = await stage.after()
         assert ("NO_WRITABLE_BOOKIE", "") in codes(snapshot)
         assert snapshot.state == "unhealthy"
 
-    staged(story)
 
-
-def test_a_full_disk_is_an_error_before_the_bookie_gives_up() -> None:
-    async def story(stage: Stage) -> None:
+async def test_a_full_disk_is_an_error_before_the_bookie_gives_up() -> None:
+    async with staged() as stage:
         for number, free in enumerate((0.2, 0.08, 0.04)):
             space = stage.source.spaces[bookie_id(number)]
             stage.source.spaces[bookie_id(number)] = replace(space, free_bytes=int(space.total_bytes * free))
@@ -218,11 +196,9 @@ def test_a_full_disk_is_an_error_before_the_bookie_gives_up() -> None:
             ("DISK_NEARLY_FULL", Severity.WARNING, bookie_id(1)),
         ]
 
-    staged(story)
 
-
-def test_replication_is_reported_with_its_changes() -> None:
-    async def story(stage: Stage) -> None:
+async def test_replication_is_reported_with_its_changes() -> None:
+    async with staged() as stage:
         stage.source.underreplication = Replication(auditor=bookie_id(0), audited=True)
         await stage.after()
         stage.source.underreplication = Replication(enabled=False, auditor=None, audited=True, mark_count=7)
@@ -236,22 +212,18 @@ def test_replication_is_reported_with_its_changes() -> None:
         kinds = ["replication_switched", "auditor_changed", "ledgers_marked"]
         assert [event.kind for event in changed.events] == kinds
 
-    staged(story)
 
-
-def test_replication_is_not_asked_at_every_refresh() -> None:
-    async def story(stage: Stage) -> None:
+async def test_replication_is_not_asked_at_every_refresh() -> None:
+    async with staged() as stage:
         for _ in range(5):
             await stage.after(1_000)
         assert stage.source.calls.count("replication") == 1
         await stage.after(1_000)
         assert stage.source.calls.count("replication") == 2
 
-    staged(story)
 
-
-def test_a_scan_finds_replicas_that_are_too_close_together() -> None:
-    async def story(stage: Stage) -> None:
+async def test_a_scan_finds_replicas_that_are_too_close_together() -> None:
+    async with staged() as stage:
         stage.source.ledgers = {LedgerId(n): ledger((0, 1 + n % 2)) for n in range(9)}
         assert (await stage.passed()).counts.value.one_rack is None  # type: ignore[union-attr]
         stage.source.rack_mapping = {bookie_id(0): "/a", bookie_id(1): "/a", bookie_id(2): "/b"}
@@ -259,11 +231,9 @@ def test_a_scan_finds_replicas_that_are_too_close_together() -> None:
         assert seen.counts.value.one_rack == 5  # type: ignore[union-attr]
         assert ("COPIES_IN_ONE_RACK", "") in codes(seen)
 
-    staged(story)
 
-
-def test_a_pass_counts_all_ledgers_and_keeps_the_window() -> None:
-    async def story(stage: Stage) -> None:
+async def test_a_pass_counts_all_ledgers_and_keeps_the_window() -> None:
+    async with staged() as stage:
         for number in range(2_500):
             closed = number % 5 != 0
             state = MetadataState.CLOSED if closed else MetadataState.OPEN
@@ -278,8 +248,6 @@ def test_a_pass_counts_all_ledgers_and_keeps_the_window() -> None:
         assert page.matched == 2000
         assert [row.ledger_id for row in page.rows] == [13, 14, 16, 17, 18]
 
-    staged(story)
-
 
 @pytest.mark.parametrize(
     ("query", "found"),
@@ -293,8 +261,8 @@ def test_a_pass_counts_all_ledgers_and_keeps_the_window() -> None:
         (LedgerQuery(state="CLOSED", text="length<20k"), [0]),
     ],
 )
-def test_a_pass_finds_by_values_patterns_and_the_inverse(query: LedgerQuery, found: list[int]) -> None:
-    async def story(stage: Stage) -> None:
+async def test_a_pass_finds_by_values_patterns_and_the_inverse(query: LedgerQuery, found: list[int]) -> None:
+    async with staged() as stage:
         for n in range(4):
             stage.source.ledgers[LedgerId(n)] = ledger(
                 (n, n + 1, n + 2), state=MetadataState.CLOSED, last_entry_id=10 * n + 9, owner=f"orders-{n}"
@@ -304,18 +272,14 @@ def test_a_pass_finds_by_values_patterns_and_the_inverse(query: LedgerQuery, fou
         assert page is not None
         assert [row.ledger_id for row in page.rows] == found
 
-    staged(story)
 
-
-def test_a_pass_stops_when_its_time_is_up_and_says_so() -> None:
-    async def story(stage: Stage) -> None:
+async def test_a_pass_stops_when_its_time_is_up_and_says_so() -> None:
+    async with staged() as stage:
         stage.collector = ClusterPoller(stage.source, replace(QUICK, scan_ms_max=0), stage.clock)
         stage.source.ledgers = {LedgerId(n): ledger((0, 1)) for n in range(500)}
         counts = (await stage.passed()).counts.value
         assert counts is not None
         assert (counts.ledgers, counts.complete, counts.estimated_total) == (64, False, 500)
-
-    staged(story)
 
 
 class Halting(FakeSource):
@@ -330,19 +294,17 @@ class Halting(FakeSource):
         return await super().ledger(ledger_id)
 
 
-def test_a_scan_that_stalls_reports_what_it_saw_and_delays_nothing() -> None:
-    async def story(stage: Stage) -> None:
+async def test_a_scan_that_stalls_reports_what_it_saw_and_delays_nothing() -> None:
+    async with staged() as stage:
         source = Halting(ledgers={LedgerId(n): ledger((0, 1)) for n in range(500)})
         stage.collector = ClusterPoller(source, replace(QUICK, scan_ms_max=60_000), stage.clock)
         counts = (await stage.passed()).counts
         assert counts.value is not None
         assert (counts.value.ledgers, counts.value.complete, counts.error is None) == (64, False, False)
 
-    staged(story)
 
-
-def test_the_largest_quorums_of_open_ledgers_are_known() -> None:
-    async def story(stage: Stage) -> None:
+async def test_the_largest_quorums_of_open_ledgers_are_known() -> None:
+    async with staged() as stage:
         closed = MetadataState.CLOSED
         stage.source.ledgers = {
             LedgerId(1): ledger((0, 1, 2), quorums=(2, 2)),
@@ -353,11 +315,9 @@ def test_the_largest_quorums_of_open_ledgers_are_known() -> None:
         assert counts is not None
         assert (counts.open_ensemble_max, counts.open_write_quorum_max) == (3, 2)
 
-    staged(story)
 
-
-def test_one_snapshot_has_the_failure_of_a_bookie_that_hangs_and_probes_it_twice() -> None:
-    async def story(stage: Stage) -> None:
+async def test_one_snapshot_has_the_failure_of_a_bookie_that_hangs_and_probes_it_twice() -> None:
+    async with staged() as stage:
         stage.collector = ClusterPoller(stage.source, replace(QUICK, timeout_ms=50), stage.clock)
         stage.source.fails["space", bookie_id(2)] = True
         snapshot = await stage.passed()
@@ -365,10 +325,7 @@ def test_one_snapshot_has_the_failure_of_a_bookie_that_hangs_and_probes_it_twice
         assert snapshot.pending_bookies == ()
         assert stage.source.calls.count("space") == 2 * 2 + 2
 
-    staged(story)
 
-
-@pytest.mark.instant
 @pytest.mark.parametrize("delays_s", [(4, 4), (100, 1)], ids=["slow", "first request lost"])
 async def test_a_slow_probe_does_not_make_a_bookie_unreachable(
     monkeypatch: pytest.MonkeyPatch, delays_s: tuple[int, int]
@@ -387,21 +344,18 @@ async def test_a_slow_probe_does_not_make_a_bookie_unreachable(
     assert snapshot.problems == ()
 
 
-def test_an_unexpected_error_counts_as_a_failure() -> None:
+async def test_an_unexpected_error_counts_as_a_failure() -> None:
     """As that of a host name which no name server takes."""
-
-    async def story(stage: Stage) -> None:
+    async with staged() as stage:
         odd = UnicodeError("label empty or too long")
         stage.source.fails = {("space", bookie_id(2)): odd, ("ledger_ranges", None): odd}
         snapshot = await stage.passed()
         assert codes(snapshot) == [("BOOKIE_UNREACHABLE", bookie_id(2)), ("LEDGERS_PARTIALLY_SEEN", "")]
         assert snapshot.counts.error == "label empty or too long"
 
-    staged(story)
 
-
-def test_bookies_that_have_not_responded_yet_are_known() -> None:
-    async def story(stage: Stage) -> None:
+async def test_bookies_that_have_not_responded_yet_are_known() -> None:
+    async with staged(HASTY) as stage:
         stage.source.fails["space", bookie_id(2)] = True
         stage.source.set_state(1, BookieState.LOST)
         snapshot = await stage.after()
@@ -409,22 +363,18 @@ def test_bookies_that_have_not_responded_yet_are_known() -> None:
         missed = find_unchecked(snapshot, ledgers=False, replication=False)
         assert [(p.code, p.subject) for p in missed] == [("BOOKIE_UNREACHABLE", bookie_id(2))]
 
-    staged(story, HASTY)
 
-
-def test_statistics_and_replication_are_asked_only_where_they_are_wanted() -> None:
-    async def story(stage: Stage) -> None:
+async def test_statistics_and_replication_are_asked_only_where_they_are_wanted() -> None:
+    async with staged() as stage:
         settings = replace(QUICK, statistics=False, replication=False)
         stage.collector = ClusterPoller(stage.source, settings, stage.clock)
         snapshot = await stage.after()
         assert {"statistics", "replication"}.isdisjoint(stage.source.calls)
         assert snapshot.bookies[0].space.value is not None
 
-    staged(story)
 
-
-def test_corrupt_metadata_is_counted_and_deleted_ledgers_are_not() -> None:
-    async def story(stage: Stage) -> None:
+async def test_corrupt_metadata_is_counted_and_deleted_ledgers_are_not() -> None:
+    async with staged() as stage:
         stage.source.ledgers = {LedgerId(n): ledger((0, 1)) for n in range(4)}
         stage.source.fails["ledger", LedgerId(2)] = MetadataSerializationError("nonsense")
         snapshot = await stage.passed()
@@ -432,11 +382,9 @@ def test_corrupt_metadata_is_counted_and_deleted_ledgers_are_not() -> None:
         assert (snapshot.counts.value.ledgers, snapshot.counts.value.damaged) == (4, 1)
         assert codes(snapshot) == [("LEDGER_METADATA_DAMAGED", "")]
 
-    staged(story)
 
-
-def test_a_stray_node_is_counted_once_however_often_its_directory_is_read() -> None:
-    async def story(stage: Stage) -> None:
+async def test_a_stray_node_is_counted_once_however_often_its_directory_is_read() -> None:
+    async with staged(replace(QUICK, scan_ms_max=60000)) as stage:
         stage.source.ledgers = {LedgerId(n): ledger((0, 1)) for n in range(9)}
         stage.source.strays = ["/ledgers/00/0000/odd"]
         stage.collector.scanner.position = ScanPosition(5)
@@ -444,19 +392,15 @@ def test_a_stray_node_is_counted_once_however_often_its_directory_is_read() -> N
         assert counts is not None
         assert (counts.complete, counts.ledgers, counts.damaged) == (True, 10, 1)
 
-    staged(story, replace(QUICK, scan_ms_max=60_000))
 
-
-def test_a_query_that_cannot_be_answered_is_refused_at_once() -> None:
-    async def story(stage: Stage) -> None:
+async def test_a_query_that_cannot_be_answered_is_refused_at_once() -> None:
+    async with staged() as stage:
         with pytest.raises(BadInputError, match="cannot be sorted by colour"):
             stage.collector.select(query=LedgerQuery(sort="colour"))
 
-    staged(story)
 
-
-def test_open_ledgers_of_the_window_get_their_lac_rate_and_new_ensembles() -> None:
-    async def story(stage: Stage) -> None:
+async def test_open_ledgers_of_the_window_get_their_lac_rate_and_new_ensembles() -> None:
+    async with staged() as stage:
         one = LedgerId(7)
         stage.source.ledgers[one] = ledger((0, 1))
         stage.source.lacs[one, bookie_id(1)] = 100
@@ -474,11 +418,9 @@ def test_open_ledgers_of_the_window_get_their_lac_rate_and_new_ensembles() -> No
         (row,) = (await stage.after(2_000)).page.value.rows  # type: ignore[union-attr]
         assert (row.lac, row.entries_per_second) == (999, 250)
 
-    staged(story)
 
-
-def test_the_last_scan_counts_for_a_ledger_that_is_no_longer_followed() -> None:
-    async def story(stage: Stage) -> None:
+async def test_the_last_scan_counts_for_a_ledger_that_is_no_longer_followed() -> None:
+    async with staged(replace(QUICK, lac_rows_max=1)) as stage:
         one, other = LedgerId(7), LedgerId(8)
         stage.source.ledgers[one] = ledger((0, 1))
         stage.source.lacs = {(one, bookie_id(0)): 4, (other, bookie_id(0)): 9}
@@ -492,13 +434,11 @@ def test_the_last_scan_counts_for_a_ledger_that_is_no_longer_followed() -> None:
         rows = (await stage.passed()).page.value.rows  # type: ignore[union-attr]
         assert [(row.ledger_id, row.state) for row in rows] == [(7, "OPEN"), (8, "CLOSED")]
 
-    staged(story, replace(QUICK, lac_rows_max=1))
 
-
-def test_a_bookie_that_hangs_does_not_hide_how_far_a_ledger_is(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_bookie_that_hangs_does_not_hide_how_far_a_ledger_is(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("bkctl.monitoring.poller._LAC_SHARE", 0.001)
 
-    async def story(stage: Stage) -> None:
+    async with staged() as stage:
         one = LedgerId(7)
         stage.source.ledgers[one] = ledger((0, 1))
         stage.source.lacs[one, bookie_id(0)] = 4
@@ -510,11 +450,9 @@ def test_a_bookie_that_hangs_does_not_hide_how_far_a_ledger_is(monkeypatch: pyte
         (row,) = (await stage.after()).page.value.rows  # type: ignore[union-attr]
         assert (row.lac, row.entries_per_second) == (4, None)
 
-    staged(story)
 
-
-def test_the_only_entry_of_a_ledger_is_looked_for() -> None:
-    async def story(stage: Stage) -> None:
+async def test_the_only_entry_of_a_ledger_is_looked_for() -> None:
+    async with staged() as stage:
         one = LedgerId(7)
         stage.source.ledgers[one] = ledger((0, 1))
         stage.source.lacs[one, bookie_id(0)] = 0
@@ -526,11 +464,9 @@ def test_the_only_entry_of_a_ledger_is_looked_for() -> None:
         assert view.value is not None
         assert [r.present.value for r in view.value.replicas] == [(1,), (0,)]
 
-    staged(story)
 
-
-def test_entries_beyond_the_lac_are_counted_although_none_is_confirmed() -> None:
-    async def story(stage: Stage) -> None:
+async def test_entries_beyond_the_lac_are_counted_although_none_is_confirmed() -> None:
+    async with staged() as stage:
         one = LedgerId(7)
         stage.source.ledgers[one] = ledger((0, 1))
         stage.source.stored[one, bookie_id(0)] = Availability.of(range(30))
@@ -539,11 +475,9 @@ def test_entries_beyond_the_lac_are_counted_although_none_is_confirmed() -> None
         view = (await stage.after()).ledger.value
         assert (view.beyond_lac, [replica.beyond_lac for replica in view.replicas]) == (30, [30, 0])
 
-    staged(story)
 
-
-def test_the_inspected_ledger_shows_lac_and_replicas_of_each_bookie() -> None:
-    async def story(stage: Stage) -> None:
+async def test_the_inspected_ledger_shows_lac_and_replicas_of_each_bookie() -> None:
+    async with staged() as stage:
         one = LedgerId(7)
         stage.source.ledgers[one] = ledger((0, 1, 2), quorums=(3, 2))
         stage.source.lacs |= {(one, bookie_id(0)): 9, (one, bookie_id(1)): 8}
@@ -573,11 +507,9 @@ def test_the_inspected_ledger_shows_lac_and_replicas_of_each_bookie() -> None:
         events = (await stage.after()).events
         assert ("ensemble_changed", "7") in [(event.kind, event.subject) for event in events]
 
-    staged(story)
 
-
-def test_entries_added_since_a_bookie_listed_its_own_are_not_missing() -> None:
-    async def story(stage: Stage) -> None:
+async def test_entries_added_since_a_bookie_listed_its_own_are_not_missing() -> None:
+    async with staged() as stage:
         one = LedgerId(7)
         stage.source.ledgers[one] = ledger((0, 1))
         stage.source.lacs[one, bookie_id(0)] = 9
@@ -597,11 +529,9 @@ def test_entries_added_since_a_bookie_listed_its_own_are_not_missing() -> None:
         assert view.value is not None
         assert view.value.replicas[0].present.value == view.value.replicas[0].expected
 
-    staged(story)
 
-
-def test_a_ledger_that_is_not_there_is_an_error_in_its_place() -> None:
-    async def story(stage: Stage) -> None:
+async def test_a_ledger_that_is_not_there_is_an_error_in_its_place() -> None:
+    async with staged() as stage:
         stage.collector.select(ledger_id=404)
         view = (await stage.after()).ledger
         assert view is not None
@@ -610,11 +540,9 @@ def test_a_ledger_that_is_not_there_is_an_error_in_its_place() -> None:
         stage.collector.select()
         assert (await stage.after()).ledger is None
 
-    staged(story)
 
-
-def test_bookies_that_are_gone_are_forgotten() -> None:
-    async def story(stage: Stage) -> None:
+async def test_bookies_that_are_gone_are_forgotten() -> None:
+    async with staged(HASTY) as stage:
         await stage.after()
         stage.source.bookies.pop(bookie_id(2))
         snapshot = await stage.after()
@@ -625,17 +553,13 @@ def test_bookies_that_are_gone_are_forgotten() -> None:
         again = await stage.after()
         assert again.bookies[2].space.value is None  # not that of its earlier life
 
-    staged(story, HASTY)
 
-
-def test_events_are_bounded() -> None:
-    async def story(stage: Stage) -> None:
+async def test_events_are_bounded() -> None:
+    async with staged() as stage:
         for number in range(EVENTS_MAX + 20):
             stage.source.set_state(0, BookieState.READONLY if number % 2 else BookieState.WRITABLE)
             snapshot = await stage.after()
         assert len(snapshot.events) == EVENTS_MAX
-
-    staged(story)
 
 
 def test_run_publishes_until_it_is_cancelled_and_wakes_on_demand() -> None:
@@ -663,10 +587,9 @@ def test_run_publishes_until_it_is_cancelled_and_wakes_on_demand() -> None:
     asyncio.run(run())
 
 
-def test_a_scan_continues_where_the_last_one_ended() -> None:
+async def test_a_scan_continues_where_the_last_one_ended() -> None:
     """It remembers damaged ledgers and looks at them again."""
-
-    async def story(stage: Stage) -> None:
+    async with staged() as stage:
         stage.collector = ClusterPoller(stage.source, replace(QUICK, scan_ms_max=0), stage.clock)
         stage.source.ledgers = {LedgerId(n): ledger((0, 1)) for n in range(200)}
         for number in (3, 150):
@@ -688,5 +611,3 @@ def test_a_scan_continues_where_the_last_one_ended() -> None:
         assert counts is not None
         assert (counts.ledgers, counts.damaged, counts.complete) == (200, 1, True)
         assert stage.collector.scanner.position == ScanPosition()
-
-    staged(story)

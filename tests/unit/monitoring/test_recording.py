@@ -15,36 +15,35 @@ from tests.unit.monitoring.full_snapshot import snapshot
 __all__ = ["snapshot"]  # fixtures
 
 
+def _record(directory: Path, *snapshots: Snapshot) -> Path:
+    path = directory / "r.jsonl"
+    recorder = Recorder(path)
+    for each in snapshots:
+        recorder.record(each)
+    recorder.close()
+    return path
+
+
 def test_a_snapshot_survives_json(snapshot: Snapshot) -> None:
     assert from_document(Snapshot, json.loads(json.dumps(to_document(snapshot)))) == snapshot
 
 
 def test_snapshots_come_back_in_any_order(snapshot: Snapshot, tmp_path: Path) -> None:
-    path = tmp_path / "r.jsonl"
-    recorder = Recorder(path)
     taken = [replace(snapshot, taken_ms=snapshot.taken_ms + n) for n in range(5)]
-    for each in taken:
-        recorder.record(each)
-    recorder.close()
-    recording = Recording(path)
+    recording = Recording(_record(tmp_path, *taken))
     assert len(recording) == 5
     assert [recording.snapshot(n) for n in (4, 0, 2)] == [taken[4], taken[0], taken[2]]
     recording.close()
 
 
 def test_a_recording_is_never_overwritten(snapshot: Snapshot, tmp_path: Path) -> None:
-    path = tmp_path / "r.jsonl"
-    Recorder(path).close()
+    path = _record(tmp_path)
     with pytest.raises(BadInputError, match="exists"):
         Recorder(path)
 
 
 def test_a_last_line_that_was_cut_off_is_ignored(snapshot: Snapshot, tmp_path: Path) -> None:
-    path = tmp_path / "r.jsonl"
-    recorder = Recorder(path)
-    recorder.record(snapshot)
-    recorder.record(snapshot)
-    recorder.close()
+    path = _record(tmp_path, snapshot, snapshot)
     path.write_bytes(path.read_bytes()[:-20])
     recording = Recording(path)
     assert len(recording) == 1
@@ -62,10 +61,7 @@ def _saved_by_an_editor(text: str) -> list[bytes]:
 
 
 def test_a_recording_that_an_editor_saved_reads_the_same(snapshot: Snapshot, tmp_path: Path) -> None:
-    path = tmp_path / "r.jsonl"
-    recorder = Recorder(path)
-    recorder.record(snapshot)
-    recorder.close()
+    path = _record(tmp_path, snapshot)
     for content in _saved_by_an_editor(path.read_text()):
         path.write_bytes(content)
         recording = Recording(path)
@@ -98,10 +94,7 @@ def test_a_file_that_is_not_a_recording_is_rejected(content: bytes, tmp_path: Pa
     "line", [b"nonsense", b"7", b"{}", b'{"taken_ms":"x","refresh_ms":1}', b"[" * 100_000, b"\xff"]
 )
 def test_a_corrupt_line_is_named(line: bytes, snapshot: Snapshot, tmp_path: Path) -> None:
-    path = tmp_path / "r.jsonl"
-    recorder = Recorder(path)
-    recorder.record(snapshot)
-    recorder.close()
+    path = _record(tmp_path, snapshot)
     path.write_bytes(path.read_bytes() + line + b"\n")
     recording = Recording(path)
     assert recording.snapshot(0) == snapshot

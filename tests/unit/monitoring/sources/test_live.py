@@ -1,7 +1,5 @@
 """The source over a real metadata tree: in memory, and in SQLite."""
 
-import asyncio
-from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import Any
 from unittest.mock import patch
@@ -26,37 +24,20 @@ from bkctl.monitoring.sources.live import LiveSource
 from bkctl.monitoring.sources.replication import MARKERS_READ_MAX, read_replication
 from bkctl.types import BookieId, EntryId, LedgerId, LedgerMetadata, MetadataState, Segment
 from tests.unit.monitoring.fake_source import ledger
-from tests.unit.monitoring.registrations import ALIVE, LOST, READONLY, register, with_bookies
-
-Story = Callable[[MetadataStore], Awaitable[None]]
+from tests.unit.monitoring.registrations import ALIVE, LOST, READONLY, new_store, register, with_bookies
 
 
 @pytest.fixture(params=["memory", "sqlite"])
-def play(request: pytest.FixtureRequest, tmp_path: Path) -> Callable[[Story], None]:
-    """Runs a story with the store of a new cluster."""
-
-    def run(story: Story) -> None:
-        async def opened() -> None:
-            if request.param == "memory":
-                store = await MetadataStore.open("memory:///ledgers", create=True, tree=MemoryTree())
-            else:
-                store = await MetadataStore.open(f"sqlite://{tmp_path}/metadata.db", create=True)
-            try:
-                await story(store)
-            finally:
-                await store.close()
-
-        asyncio.run(opened())
-
-    return run
+def uri(request: pytest.FixtureRequest, tmp_path: Path) -> str:
+    return "memory:///ledgers" if request.param == "memory" else f"sqlite://{tmp_path}/metadata.db"
 
 
 def source_of(store: MetadataStore) -> LiveSource:
     return LiveSource(store, interval_ms=1000, timeout_ms=30_000)
 
 
-def test_members_are_those_registered_and_those_with_a_cookie(play: Callable[[Story], None]) -> None:
-    async def story(store: MetadataStore) -> None:
+async def test_members_are_those_registered_and_those_with_a_cookie(uri: str) -> None:
+    async with new_store(uri) as store:
         await with_bookies(store)
         stranger = BookieId("10.0.0.9:3181")
         await register(store, stranger)
@@ -69,8 +50,6 @@ def test_members_are_those_registered_and_those_with_a_cookie(play: Callable[[St
         ]
         assert members[0].properties == {"version": "4.18.0"}
         assert members[0].endpoints[0].port == 1
-
-    play(story)
 
 
 @pytest.mark.parametrize("readonly", [False, True])
@@ -113,10 +92,8 @@ async def test_members_are_not_reported_without_the_store(monkeypatch: pytest.Mo
     await store.close()
 
 
-def test_a_registered_bookie_that_does_not_respond_is_down_with_the_reason(
-    play: Callable[[Story], None],
-) -> None:
-    async def story(store: MetadataStore) -> None:
+async def test_a_registered_bookie_that_does_not_respond_is_down_with_the_reason(uri: str) -> None:
+    async with new_store(uri) as store:
         await with_bookies(store)
         collector = ClusterPoller(source_of(store), PollerSettings(refresh_wait_ms=30_000, timeout_ms=30_000))
         await collector.refresh()
@@ -126,11 +103,9 @@ def test_a_registered_bookie_that_does_not_respond_is_down_with_the_reason(
         assert snapshot.bookies[0].statistics.error is None  # it offers none
         await collector.close()
 
-    play(story)
 
-
-def test_ledgers_come_from_the_tree(play: Callable[[Story], None]) -> None:
-    async def story(store: MetadataStore) -> None:
+async def test_ledgers_come_from_the_tree(uri: str) -> None:
+    async with new_store(uri) as store:
         await with_bookies(store)
         closed = ledger((0, 1), state=MetadataState.CLOSED, last_entry_id=9, owner="t")
         for _ in range(130):
@@ -150,20 +125,15 @@ def test_ledgers_come_from_the_tree(play: Callable[[Story], None]) -> None:
             await source_of(store).lac(LedgerId(0), closed, ALIVE)
         await collector.close()
 
-    play(story)
 
-
-def test_replication_of_a_cluster_that_never_had_any(play: Callable[[Story], None]) -> None:
-    async def story(store: MetadataStore) -> None:
+async def test_replication_of_a_cluster_that_never_had_any(uri: str) -> None:
+    async with new_store(uri) as store:
         assert await read_replication(store.tree, store.root) == Replication()
 
-    play(story)
 
-
-def test_the_auditor_of_a_cluster_of_pulsar(play: Callable[[Story], None]) -> None:
+async def test_the_auditor_of_a_cluster_of_pulsar(uri: str) -> None:
     """Its metadata driver has an election of its own."""
-
-    async def story(store: MetadataStore) -> None:
+    async with new_store(uri) as store:
         path = f"{store.root}/underreplication/leader"
         await store.tree.create(path, b'"127.0.0.1:0"', parents=True)
         found = await read_replication(store.tree, store.root)
@@ -171,11 +141,9 @@ def test_the_auditor_of_a_cluster_of_pulsar(play: Callable[[Story], None]) -> No
         assert leader is not None
         assert found == Replication(auditor="127.0.0.1:0", auditor_since_ms=leader.ctime_ms, audited=True)
 
-    play(story)
 
-
-def test_an_auditor_is_one_since_its_election_not_since_its_vote(play: Callable[[Story], None]) -> None:
-    async def story(store: MetadataStore) -> None:
+async def test_an_auditor_is_one_since_its_election_not_since_its_vote(uri: str) -> None:
+    async with new_store(uri) as store:
         base = f"{store.root}/underreplication"
         vote = underreplication.encode_bookie("a:1")
         await store.tree.create(f"{base}/auditorelection/V_", vote, sequential=True, parents=True)
@@ -191,11 +159,9 @@ def test_an_auditor_is_one_since_its_election_not_since_its_vote(play: Callable[
             elected_ms = leader.ctime_ms
         assert await store.underreplication.auditor() == ("a:1", elected_ms)
 
-    play(story)
 
-
-def test_marks_workers_auditor_and_switches(play: Callable[[Story], None]) -> None:
-    async def story(store: MetadataStore) -> None:
+async def test_marks_workers_auditor_and_switches(uri: str) -> None:
+    async with new_store(uri) as store:
         tree, root = store.tree, store.root
         base = f"{root}/underreplication"
         for ledger_id, missing in ((LedgerId(5), ("a:1", "b:1")), (LedgerId(1 << 40), ())):
@@ -232,13 +198,10 @@ def test_marks_workers_auditor_and_switches(play: Callable[[Story], None]) -> No
             ),
         )
 
-    play(story)
 
-
-def test_very_many_marks_are_counted_and_some_of_them_read(play: Callable[[Story], None]) -> None:
+async def test_very_many_marks_are_counted_and_some_of_them_read(uri: str) -> None:
     """Among them those in work, wherever they are."""
-
-    async def story(store: MetadataStore) -> None:
+    async with new_store(uri) as store:
         tree, root = store.tree, store.root
         data = underreplication.encode_ledger(UnderreplicatedLedger(("a:1",), 1))
         ledger_ids = [LedgerId(i) for i in (*range(0xFF00, 0xFF00 + MARKERS_READ_MAX + 98), 1 << 40, 1 << 41)]
@@ -258,24 +221,19 @@ def test_very_many_marks_are_counted_and_some_of_them_read(play: Callable[[Story
             found.marks,
         )
 
-    play(story)
 
-
-def test_a_lock_without_a_marker_is_not_a_repair(play: Callable[[Story], None]) -> None:
+async def test_a_lock_without_a_marker_is_not_a_repair(uri: str) -> None:
     """Garbage collections take locks, too."""
-
-    async def story(store: MetadataStore) -> None:
+    async with new_store(uri) as store:
         data = underreplication.encode_ledger(UnderreplicatedLedger(("a:1",), 1))
         await store.tree.create(underreplication.ledger_path(store.root, LedgerId(1)), data, parents=True)
         lock = underreplication.lock_path(store.root, LedgerId(2))
         await store.tree.create(lock, underreplication.encode_bookie("w"), parents=True)
         assert (await read_replication(store.tree, store.root)).marks == (ReplicationMarker(1, ("a:1",), 1),)
 
-    play(story)
 
-
-def test_marks_say_why_a_ledger_cannot_get_its_replicas_back(play: Callable[[Story], None]) -> None:
-    async def story(store: MetadataStore) -> None:
+async def test_marks_say_why_a_ledger_cannot_get_its_replicas_back(uri: str) -> None:
+    async with new_store(uri) as store:
         await with_bookies(store)
         for ledger_id, bookie_ids in ((1, (ALIVE, LOST)), (2, (LOST,)), (3, (READONLY, LOST))):
             segments = (Segment(EntryId(0), bookie_ids),)
@@ -294,11 +252,9 @@ def test_marks_say_why_a_ledger_cannot_get_its_replicas_back(play: Callable[[Sto
         await register(store, LOST)
         assert [mark.obstacle for mark in (await source.replication()).marks] == ["", "", ""]
 
-    play(story)
 
-
-def test_nonsense_below_underreplication_is_passed_over(play: Callable[[Story], None]) -> None:
-    async def story(store: MetadataStore) -> None:
+async def test_nonsense_below_underreplication_is_passed_over(uri: str) -> None:
+    async with new_store(uri) as store:
         tree, base = store.tree, f"{store.root}/underreplication"
         await tree.create(underreplication.ledger_path(store.root, LedgerId(3)), b"\xff", parents=True)
         await tree.create(f"{base}/ledgers/0000/0000/0000/0000/stranger", parents=True)
@@ -310,5 +266,3 @@ def test_nonsense_below_underreplication_is_passed_over(play: Callable[[Story], 
             (ReplicationMarker(3),),
             None,
         )
-
-    play(story)
