@@ -2,6 +2,8 @@
 
 import time
 from collections.abc import Awaitable, Callable
+from functools import partial, wraps
+from inspect import signature
 from typing import TypeVar
 from unittest.mock import patch
 
@@ -42,3 +44,14 @@ def play(
         raise error
     assert results, "the program does not end"
     return results[0]
+
+
+def played(test: Callable[..., Awaitable[None]]) -> Callable[..., None]:
+    """Run a test as a program. Its first parameter receives the namespace, and the others are fixtures."""
+
+    @wraps(test)
+    def run(**fixtures: object) -> None:
+        play(partial(test, **fixtures))
+
+    run.__signature__ = signature(partial(test, None))  # pytest must not look for the namespace's fixture
+    return run

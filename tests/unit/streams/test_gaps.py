@@ -29,7 +29,7 @@ from bkctl.streams.reader import LogReader
 from bkctl.streams.reader_state import Gap
 from bkctl.streams.segments import sorted_segments
 from bkctl.streams.start import NEWEST, AtTime, AtTxid
-from tests.sim.streams.fault_free import play
+from tests.sim.streams.fault_free import play, played
 from tests.sim.streams.ledgers import SimReader
 from tests.sim.streams.simulation import Simulation
 
@@ -79,21 +79,19 @@ def test_pages_return_every_record_once(page: int, resume: str) -> None:
     assert play(program) == list(range(COUNT))
 
 
-def test_iterators_and_batches_of_one_reader_share_its_position() -> None:
-    async def program(logs: LogNamespace) -> None:
-        await fill(logs)
-        reader = await logs.reader("s")
-        old = aiter(reader)
-        assert (await anext(old)).payload == b"0"
-        assert reader.position == Dlsn(1, 0, 1)
-        assert [record.payload for record in await anext(reader.batches())] == [b"1"]
-        assert await take(reader, 3) == [2, 3, 4]
-        assert [int(record.payload) async for record in old] == list(range(5, COUNT))
-        both = await logs.reader("s")
-        one, other = await asyncio.gather(take(both), take(both))
-        assert sorted(one + other) == list(range(COUNT))
-
-    play(program)
+@played
+async def test_iterators_and_batches_of_one_reader_share_its_position(logs: LogNamespace) -> None:
+    await fill(logs)
+    reader = await logs.reader("s")
+    old = aiter(reader)
+    assert (await anext(old)).payload == b"0"
+    assert reader.position == Dlsn(1, 0, 1)
+    assert [record.payload for record in await anext(reader.batches())] == [b"1"]
+    assert await take(reader, 3) == [2, 3, 4]
+    assert [int(record.payload) async for record in old] == list(range(5, COUNT))
+    both = await logs.reader("s")
+    one, other = await asyncio.gather(take(both), take(both))
+    assert sorted(one + other) == list(range(COUNT))
 
 
 def test_cancelled_iterations_lose_nothing() -> None:
@@ -152,25 +150,23 @@ def test_every_truncation_is_reported_exactly(who: str) -> None:
         play(program)
 
 
-def test_a_follower_is_notified_of_a_gap_although_no_record_follows() -> None:
-    async def program(logs: LogNamespace) -> None:
-        await logs.create("s")
-        gaps: list[Gap] = []
-        reader = await logs.reader("s", NEWEST, follows=True, skip_gaps=True, on_gap=gaps.append)
-        await logs.commit("s", "me", reader.position)
-        await fill(logs)
-        await logs.truncate("s", Dlsn(4, 0, 0))
-        following = asyncio.create_task(take(reader, 1))
-        await asyncio.sleep(1)
-        assert gaps == reader.gaps == [Gap(Dlsn(1, 0, 0), Dlsn(4, 0, 0), COUNT)]
-        with pytest.raises(RecordsGoneError, match="12 records"):
-            await take(await logs.reader("s", NEWEST, subscriber_id="me"))
-        await logs.commit("s", "me", reader.position)
-        async with await logs.writer("s") as writer:
-            await writer.write(b"12")
-        assert await following == await take(await logs.reader("s", subscriber_id="me")) == [12]
-
-    play(program)
+@played
+async def test_a_follower_is_notified_of_a_gap_although_no_record_follows(logs: LogNamespace) -> None:
+    await logs.create("s")
+    gaps: list[Gap] = []
+    reader = await logs.reader("s", NEWEST, follows=True, skip_gaps=True, on_gap=gaps.append)
+    await logs.commit("s", "me", reader.position)
+    await fill(logs)
+    await logs.truncate("s", Dlsn(4, 0, 0))
+    following = asyncio.create_task(take(reader, 1))
+    await asyncio.sleep(1)
+    assert gaps == reader.gaps == [Gap(Dlsn(1, 0, 0), Dlsn(4, 0, 0), COUNT)]
+    with pytest.raises(RecordsGoneError, match="12 records"):
+        await take(await logs.reader("s", NEWEST, subscriber_id="me"))
+    await logs.commit("s", "me", reader.position)
+    async with await logs.writer("s") as writer:
+        await writer.write(b"12")
+    assert await following == await take(await logs.reader("s", subscriber_id="me")) == [12]
 
 
 def test_retention_under_a_reader_is_reported() -> None:
@@ -185,39 +181,35 @@ def test_retention_under_a_reader_is_reported() -> None:
     play(program, ticking=True)
 
 
-def test_starts_that_mean_whatever_is_left_report_no_gap() -> None:
-    async def program(logs: LogNamespace) -> None:
-        at = await fill(logs)
-        oldest = await logs.reader("s")
-        await logs.truncate("s", at[9])
-        assert await take(oldest) == [9, 10, 11]
-        for start in Dlsn(1, 0, 0), AtTime(0), AtTxid(0):
-            assert await take(await logs.reader("s", start)) == [9, 10, 11]
-        await logs.truncate("s", Dlsn(4, 0, 0))
-        for start in Dlsn(1, 0, 0), AtTime(0), AtTxid(0):
-            assert await take(await logs.reader("s", start)) == []
-
-    play(program)
+@played
+async def test_starts_that_mean_whatever_is_left_report_no_gap(logs: LogNamespace) -> None:
+    at = await fill(logs)
+    oldest = await logs.reader("s")
+    await logs.truncate("s", at[9])
+    assert await take(oldest) == [9, 10, 11]
+    for start in Dlsn(1, 0, 0), AtTime(0), AtTxid(0):
+        assert await take(await logs.reader("s", start)) == [9, 10, 11]
+    await logs.truncate("s", Dlsn(4, 0, 0))
+    for start in Dlsn(1, 0, 0), AtTime(0), AtTxid(0):
+        assert await take(await logs.reader("s", start)) == []
 
 
 @pytest.mark.parametrize("follows", [False, True])
 @pytest.mark.parametrize("how", ["deleted", "half deleted", "replaced"])
-def test_a_deletion_under_a_reader_is_reported(how: str, follows: bool) -> None:
-    async def program(logs: LogNamespace) -> None:
+@played
+async def test_a_deletion_under_a_reader_is_reported(logs: LogNamespace, how: str, follows: bool) -> None:
+    await fill(logs)
+    reader = await logs.reader("s", follows=follows, skip_gaps=True)
+    await take(reader, 5)
+    if how == "half deleted":
+        for node in await logs.store.nodes("s"):
+            await logs.upkeep("s")._delete_segments([node])
+    else:
+        await logs.delete("s")
+    if how == "replaced":
         await fill(logs)
-        reader = await logs.reader("s", follows=follows, skip_gaps=True)
-        await take(reader, 5)
-        if how == "half deleted":
-            for node in await logs.store.nodes("s"):
-                await logs.upkeep("s")._delete_segments([node])
-        else:
-            await logs.delete("s")
-        if how == "replaced":
-            await fill(logs)
-        with pytest.raises(NotFoundError, match=r"no stream|was deleted"):
-            await take(reader)
-
-    play(program)
+    with pytest.raises(NotFoundError, match=r"no stream|was deleted"):
+        await take(reader)
 
 
 def test_a_ledger_that_is_shorter_than_its_segment_is_a_gap() -> None:
@@ -314,21 +306,19 @@ def test_a_stream_whose_last_entries_were_given_up_can_be_written_again(
 
 @pytest.mark.parametrize("state", ["idle", "written"])
 @pytest.mark.parametrize("closed", ["reader", "namespace"])
-def test_closing_ends_a_waiting_follower(state: str, closed: str) -> None:
-    async def program(logs: LogNamespace) -> None:
-        await fill(logs)
-        if state == "written":
-            await (await logs.writer("s")).write(b"12")
-        reader = await logs.reader("s", follows=True)
-        following = asyncio.create_task(take(reader, 99))
-        await asyncio.sleep(1)
-        await (reader if closed == "reader" else logs).close()
-        with pytest.raises(ClientClosedError):
-            await asyncio.wait_for(following, 1)
-        with pytest.raises(ClientClosedError):
-            await take(reader)
-
-    play(program)
+@played
+async def test_closing_ends_a_waiting_follower(logs: LogNamespace, state: str, closed: str) -> None:
+    await fill(logs)
+    if state == "written":
+        await (await logs.writer("s")).write(b"12")
+    reader = await logs.reader("s", follows=True)
+    following = asyncio.create_task(take(reader, 99))
+    await asyncio.sleep(1)
+    await (reader if closed == "reader" else logs).close()
+    with pytest.raises(ClientClosedError):
+        await asyncio.wait_for(following, 1)
+    with pytest.raises(ClientClosedError):
+        await take(reader)
 
 
 def test_the_impact_counts_the_unread_records_of_each_subscriber() -> None:

@@ -9,7 +9,7 @@ import pytest
 
 from bkctl.errors import MetadataAccessError
 from bkctl.metadata.drivers import memory
-from tests.sim.streams.fault_free import play
+from tests.sim.streams.fault_free import play, played
 
 pytestmark = pytest.mark.fault("F74")
 
@@ -61,16 +61,14 @@ def test_ordinary_skew_does_not_leave_the_decision_to_a_wrong_clock():
     assert play(program) is None
 
 
-def test_an_absolute_time_is_checked_against_both_clocks():
-    async def program(logs):
-        with clocks(0, 0):
-            await write_segments(logs, 3)
-        with clocks(-30, 1):
-            assert await logs.upkeep("s").old(START_MS - DAY_MS) is None
-        with clocks(30, 1):
-            assert await logs.upkeep("s").old(START_MS + 30 * DAY_MS - WEEK_MS) is None
-
-    play(program)
+@played
+async def test_an_absolute_time_is_checked_against_both_clocks(logs):
+    with clocks(0, 0):
+        await write_segments(logs, 3)
+    with clocks(-30, 1):
+        assert await logs.upkeep("s").old(START_MS - DAY_MS) is None
+    with clocks(30, 1):
+        assert await logs.upkeep("s").old(START_MS + 30 * DAY_MS - WEEK_MS) is None
 
 
 def test_the_new_node_of_a_truncated_segment_delays_nothing():
@@ -86,19 +84,17 @@ def test_the_new_node_of_a_truncated_segment_delays_nothing():
     assert play(program) == [2]
 
 
-def test_a_leftover_node_is_not_taken_for_the_time_and_a_preview_needs_no_permission():
-    async def program(logs):
-        store, path = logs.store, logs.store.paths("s").home + "/bkctl-clock"
-        with clocks(0, 0):
-            await logs.create("s")
-            await store.tree.create(path)
-        with clocks(1, 2):
-            assert await store.now_ms("s") == START_MS + 2 * DAY_MS
-            assert await store.tree.exists(path) is None
-            with patch.object(store.tree, "create", side_effect=MetadataAccessError("denied")):
-                assert await store.now_ms("s") == START_MS + DAY_MS
-
-    play(program)
+@played
+async def test_a_leftover_node_is_not_taken_for_the_time_and_a_preview_needs_no_permission(logs):
+    store, path = logs.store, logs.store.paths("s").home + "/bkctl-clock"
+    with clocks(0, 0):
+        await logs.create("s")
+        await store.tree.create(path)
+    with clocks(1, 2):
+        assert await store.now_ms("s") == START_MS + 2 * DAY_MS
+        assert await store.tree.exists(path) is None
+        with patch.object(store.tree, "create", side_effect=MetadataAccessError("denied")):
+            assert await store.now_ms("s") == START_MS + DAY_MS
 
 
 def test_a_segment_rolls_after_the_clock_is_set_back():

@@ -7,7 +7,7 @@ from bkctl.monitoring.snapshot import StreamRow
 from bkctl.monitoring.sources.streams import StreamRows
 from bkctl.streams.namespace import LogNamespace
 from bkctl.streams.positions import Positions
-from tests.sim.streams.fault_free import play
+from tests.sim.streams.fault_free import play, played
 
 
 async def rows_of(logs: LogNamespace) -> tuple[StreamRow, ...]:
@@ -16,24 +16,20 @@ async def rows_of(logs: LogNamespace) -> tuple[StreamRow, ...]:
     return await rows.read()
 
 
-def test_the_slowest_subscriber_reports_the_lag(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def program(logs: LogNamespace) -> None:
-        async with await logs.writer("s") as writer:
-            for number in range(3):
-                await writer.write(b"%d" % number)
-        await logs.commit("s", "done", Dlsn(1, 2, 0))
-        await logs.commit("s", "slow", Dlsn(1, 0, 0))
-        assert await rows_of(logs) == (StreamRow("s", "idle", segments=1, records=3, lag=2, slowest="slow"),)
+@played
+async def test_the_slowest_subscriber_reports_the_lag(logs, monkeypatch):
+    async with await logs.writer("s") as writer:
+        for number in range(3):
+            await writer.write(b"%d" % number)
+    await logs.commit("s", "done", Dlsn(1, 2, 0))
+    await logs.commit("s", "slow", Dlsn(1, 0, 0))
+    assert await rows_of(logs) == (StreamRow("s", "idle", segments=1, records=3, lag=2, slowest="slow"),)
 
-        async def unknown(*_: object) -> None:
-            return None
+    async def unknown(*_: object) -> None:
+        return None
 
-        monkeypatch.setattr(Positions, "count_after", unknown)
-        assert await rows_of(logs) == (
-            StreamRow("s", "idle", segments=1, records=3, lag=None, slowest="slow"),
-        )
-
-    play(program)
+    monkeypatch.setattr(Positions, "count_after", unknown)
+    assert await rows_of(logs) == (StreamRow("s", "idle", segments=1, records=3, lag=None, slowest="slow"),)
 
 
 def test_no_more_than_the_maximum_of_streams_is_read(monkeypatch: pytest.MonkeyPatch) -> None:
