@@ -66,6 +66,14 @@ def _add(writer: LedgerAdds, count: int = 1) -> list[Action]:
     return writer.add([b"payload"] * count)[1]
 
 
+def _writer_that_lost_c() -> LedgerAdds:
+    """Return a writer whose only add has failed on C."""
+    writer = _writer()
+    _add(writer)
+    writer.failed(C, 0, LOST)
+    return writer
+
+
 def _of(actions: list[Action], kind: type) -> list:
     return [action for action in actions if isinstance(action, kind)]
 
@@ -139,9 +147,7 @@ def test_a_failed_bookie_is_replaced_and_pending_entries_follow() -> None:
 
 
 def test_an_ensemble_is_replaced_in_place_if_its_segment_has_no_acknowledged_entry() -> None:
-    writer = _writer()
-    _add(writer)
-    writer.failed(C, 0, LOST)
+    writer = _writer_that_lost_c()
     _change(writer, c=D)
     assert writer.metadata.segments == (Segment(0, (A, B, D)),)
 
@@ -159,9 +165,7 @@ def test_a_resend_repeats_the_same_bytes() -> None:
 
 
 def test_responses_of_a_replaced_bookie_are_ignored() -> None:
-    writer = _writer()
-    _add(writer)
-    writer.failed(C, 0, LOST)
+    writer = _writer_that_lost_c()
     _change(writer, c=D)
     assert writer.stored(C, 0, 0) == writer.failed(C, 0, LOST) == []
     assert writer.stored(A, 0, 0) == []
@@ -192,9 +196,7 @@ def test_a_lost_connection_starts_a_change_only_if_it_had_pending_adds() -> None
 
 def test_a_bookie_that_fails_during_a_change_is_replaced_before_the_resend() -> None:
     """1. C fails.  2. B fails while the metadata is written.  3. One more write, then both are resent."""
-    writer = _writer()
-    _add(writer)
-    writer.failed(C, 0, LOST)
+    writer = _writer_that_lost_c()
     writer.replacements_chosen({2: D})
     assert writer.failed(B, 0, LOST) == []
     assert writer.failed(C, 0, LOST) == []
@@ -242,9 +244,7 @@ def test_3005_4097_4194_no_add_is_acknowledged_before_all_were_moved(size: int, 
 
 def test_4459_the_writer_continues_without_a_failed_bookie_that_has_no_replacement() -> None:
     """No bookie is there to replace C: the others acknowledge, and C is left out until it is back."""
-    writer = _writer()
-    _add(writer)
-    writer.failed(C, 0, LOST)
+    writer = _writer_that_lost_c()
     assert writer.replacements_chosen({}) == []
     writer.stored(A, 0, 0)
     assert writer.stored(B, 0, 0) == [Acked(0, 0)]
@@ -256,9 +256,7 @@ def test_4459_the_writer_continues_without_a_failed_bookie_that_has_no_replaceme
 
 
 def test_an_absent_bookie_is_replaced_once_there_is_another() -> None:
-    writer = _writer()
-    _add(writer)
-    writer.failed(C, 0, LOST)
+    writer = _writer_that_lost_c()
     writer.replacements_chosen({})
     assert writer.retry([A, B]) == []
     (choose,) = writer.retry([A, B, D])
@@ -304,9 +302,7 @@ def test_a_bookie_that_rejected_an_acknowledged_entry_is_replaced_with_a_failed_
 
 def test_1857_a_change_succeeds_if_a_conflict_shows_that_it_is_already_stored() -> None:
     """Its reply was lost: the store shows our own change."""
-    writer = _writer()
-    _add(writer)
-    writer.failed(C, 0, LOST)
+    writer = _writer_that_lost_c()
     (write,) = writer.replacements_chosen({2: D})
     assert _sent(writer.metadata_conflict(Versioned(write.metadata, 1))) == {D: [0]}
     assert writer.state is WriterState.OPEN
@@ -341,9 +337,7 @@ def test_1886_a_conflict_with_re_replication_of_an_older_segment_keeps_both_chan
 def test_a_change_that_finds_the_ledger_closed_or_in_recovery_ends_the_writer(
     state: MetadataState, error: type[BookKeeperError], then: WriterState
 ) -> None:
-    writer = _writer()
-    _add(writer)
-    writer.failed(C, 0, LOST)
+    writer = _writer_that_lost_c()
     writer.replacements_chosen({2: D})
     actions = writer.metadata_conflict(Versioned(writer.metadata.with_state(state), 3))
     (failed,) = _of(actions, Failed)
@@ -420,9 +414,7 @@ def test_a_writer_withdraws_even_if_only_an_acknowledged_entry_is_rejected_as_fe
 
 
 def test_a_writer_that_is_fenced_during_a_change_withdraws_and_ignores_its_result() -> None:
-    writer = _writer()
-    _add(writer)
-    writer.failed(C, 0, LOST)
+    writer = _writer_that_lost_c()
     writer.replacements_chosen({2: D})
     assert _of(writer.failed(A, 0, LedgerFencedError("fenced")), Failed)
     assert writer.metadata_written(1) == []
@@ -430,9 +422,7 @@ def test_a_writer_that_is_fenced_during_a_change_withdraws_and_ignores_its_resul
 
 
 def test_a_metadata_store_that_is_unavailable_during_a_change_ends_the_writer() -> None:
-    writer = _writer()
-    _add(writer)
-    writer.failed(C, 0, LOST)
+    writer = _writer_that_lost_c()
     writer.replacements_chosen({2: D})
     away = MetadataUnreachableError("away")
     failed, write = writer.metadata_failed(away)
@@ -456,9 +446,7 @@ def test_a_close_fails_the_pending_adds_and_stores_the_lac_and_the_length() -> N
 
 def test_close_during_a_change_waits_for_its_write() -> None:
     """Else the change could be stored after the close. Its ensemble may stay, without any entry."""
-    writer = _writer()
-    _add(writer)
-    writer.failed(C, 0, LOST)
+    writer = _writer_that_lost_c()
     (change,) = writer.replacements_chosen({2: D})
     (failed,) = writer.close()
     assert isinstance(failed, Failed)
@@ -468,18 +456,14 @@ def test_close_during_a_change_waits_for_its_write() -> None:
 
 
 def test_close_does_not_wait_while_replacements_are_chosen() -> None:
-    writer = _writer()
-    _add(writer)
-    writer.failed(C, 0, LOST)
+    writer = _writer_that_lost_c()
     assert _of(writer.close(), WriteMetadata)
     assert writer.replacements_chosen({2: D}) == []
 
 
 def test_a_close_continues_when_the_bookies_cannot_be_listed() -> None:
     """The search was for a change that nobody wants any more; the close has its own answer."""
-    writer = _writer()
-    _add(writer)
-    writer.failed(C, 0, LOST)
+    writer = _writer_that_lost_c()
     _, write = writer.close()
     assert writer.replacements_unknown(MetadataUnreachableError("away")) == []
     assert writer.metadata_written(write.version + 1) == [CloseDone(None)]
