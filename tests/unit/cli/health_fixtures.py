@@ -1,6 +1,5 @@
 """A fake cluster and helpers for the tests of `bkctl health`."""
 
-import json
 from typing import Any
 
 import pytest
@@ -8,6 +7,7 @@ import pytest
 from bkctl.monitoring.snapshot import BookieState
 from tests.unit.cli.conftest import Bkctl
 from tests.unit.cli.fake_cluster import FakeMonitoredCluster, put_in_place
+from tests.unit.cli.results import items_of_kind
 from tests.unit.monitoring.fake_source import bookie_id
 
 ONE, TWO = bookie_id(0), bookie_id(1)
@@ -24,8 +24,4 @@ def lose(cluster: FakeMonitoredCluster, *numbers: int) -> None:
 
 
 def rows(bkctl: Bkctl, code: int, *arguments: str) -> list[dict[str, Any]]:
-    result = bkctl("health", "-o", "json", *arguments)
-    assert result.code == code, result.err
-    document = json.loads(result.out)
-    assert (document["apiVersion"], document["kind"]) == ("bkctl/v1", "HealthProblemList")
-    return document["items"]  # type: ignore[no-any-return]
+    return items_of_kind(bkctl("health", "-o", "json", *arguments), "HealthProblemList", code)

@@ -16,7 +16,7 @@ from bkctl.operations.bookies import evacuation
 from bkctl.types import LedgerId, MetadataState
 from tests.unit.cli.conftest import Bkctl, Result
 from tests.unit.cli.inspection_helpers import flip
-from tests.unit.cli.results import items
+from tests.unit.cli.results import item, items
 from tests.unit.cli.small_cluster import SmallCluster, small_cluster
 from tests.unit.cli.terminal_output import answer_prompts
 
@@ -52,8 +52,7 @@ def typed(bkctl: Bkctl, answer: str, *words: str) -> Result:
 
 
 def row(bkctl: Bkctl, line: str, code: int = 0) -> dict[str, Any]:
-    (found,) = items(bkctl(*line.split(), "-o", "json"), code)
-    return found
+    return item(bkctl(*line.split(), "-o", "json"), code)
 
 
 def test_decommission_names_a_corrupt_entry_and_asks_before_it_gives_it_up(

@@ -1,6 +1,5 @@
 """`bkctl bookie config`: what is not changed stays, and no bookie is left with a file that it cannot read."""
 
-import json
 import os
 from pathlib import Path
 from typing import Any
@@ -14,6 +13,7 @@ from bkctl.config.bookie import load_bookie_settings
 from bkctl.errors import BadInputError, RefusedError
 from bkctl.formats.properties import with_value
 from tests.unit.cli.conftest import Bkctl
+from tests.unit.cli.json_output import items
 from tests.unit.cli.threaded_bookie import ThreadedBookie
 
 FILE = """# the cluster
@@ -33,9 +33,7 @@ def conf(tmp_path: Path) -> Path:
 
 
 def run(bkctl: Bkctl, code: int, *words: str) -> list[dict[str, Any]]:
-    result = bkctl("bookie", "config", *words, "-o", "json")
-    assert result.code == code, result.err
-    return json.loads(result.out)["items"]  # type: ignore[no-any-return]
+    return items(bkctl, "bookie", "config", *words, code=code)
 
 
 # -- the format ----------------------------------------------------------------------------------

@@ -1,6 +1,5 @@
 """`bkctl bookie id`: which rule names a bookie. The interop tests compare the names with Java's."""
 
-import json
 from pathlib import Path
 from typing import Any
 
@@ -9,6 +8,7 @@ import pytest
 from bkctl.formats import cookie
 from bkctl.runtime import resolver
 from bkctl.server import advertised_address
+from tests.unit.cli import json_output
 from tests.unit.cli.conftest import Bkctl
 
 
@@ -23,9 +23,7 @@ def _machine(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def items(bkctl: Bkctl, tmp_path: Path, *words: str) -> list[dict[str, Any]]:
     directories = ("-j", str(tmp_path / "journal"), "-l", str(tmp_path / "ledgers"))
-    result = bkctl("bookie", "id", *directories, *words, "-o", "json")
-    assert result.code == 0, result.err
-    return json.loads(result.out)["items"]  # type: ignore[no-any-return]
+    return json_output.items(bkctl, "bookie", "id", *directories, *words)
 
 
 @pytest.mark.parametrize(

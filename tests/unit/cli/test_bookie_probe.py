@@ -1,7 +1,6 @@
 """`bkctl bookie probe` and `ping` against a whole bookie of this process."""
 
 import asyncio
-import json
 import socket
 import time
 from collections.abc import Callable, Iterator
@@ -19,6 +18,7 @@ from bkctl.operations.bookies import probe as probe_module
 from bkctl.operations.bookies import scratch_ledger
 from bkctl.types import BookieId, LedgerId, LedgerMetadata, Versioned
 from tests.unit.cli.conftest import Bkctl, Result
+from tests.unit.cli.results import item, items
 from tests.unit.cli.threaded_bookie import ThreadedBookie
 
 
@@ -27,12 +27,6 @@ def bookie(uri: str, tmp_path: Path) -> Iterator[ThreadedBookie]:
     running = ThreadedBookie(uri, tmp_path / "bookie")
     yield running
     running.end()
-
-
-def item(result: Result, code: int = 0) -> dict[str, Any]:
-    assert result.code == code, (result.code, result.out, result.err)
-    (found,) = json.loads(result.out)["items"]
-    return found  # type: ignore[no-any-return]
 
 
 def times(row: dict[str, Any]) -> dict[str, float]:
@@ -301,18 +295,13 @@ def test_the_write_goes_to_this_bookie_though_others_would_take_it(
 # -- ping -----------------------------------------------------------------------------------------
 
 
-def rows(result: Result, code: int = 0) -> list[dict[str, Any]]:
-    assert result.code == code, (result.code, result.out, result.err)
-    return json.loads(result.out)["items"]  # type: ignore[no-any-return]
-
-
 @pytest.fixture
 def ping(bkctl: Bkctl, uri: str) -> Probe:
     return lambda *words: bkctl("bookie", "ping", *words, "--interval", "0", "-u", uri, "-o", "json")
 
 
 def test_the_whole_document_of_a_ping(ping: Probe, bkctl: Bkctl, uri: str, bookie: ThreadedBookie) -> None:
-    found = rows(ping("bookie-1", "-n", "3", "--write"))
+    found = items(ping("bookie-1", "-n", "3", "--write"))
     for row in found:
         least, median, p99, most = times(row).values()
         assert 0 < least <= median <= p99 <= most
@@ -332,7 +321,7 @@ def test_the_whole_document_of_a_ping(ping: Probe, bkctl: Bkctl, uri: str, booki
 
 
 def test_some_silent_bookies_are_partial_and_all_are_unreachable(ping: Probe, bookie: ThreadedBookie) -> None:
-    found = rows(ping("bookie-1", "nobody:3181", "-n", "1"), 9)
+    found = items(ping("bookie-1", "nobody:3181", "-n", "1"), 9)
     assert [(r["bookie_id"], r["step"], r["state"]) for r in found] == [
         ("bookie-1", "connect", "ok"),
         ("bookie-1", "info", "ok"),
@@ -341,11 +330,11 @@ def test_some_silent_bookies_are_partial_and_all_are_unreachable(ping: Probe, bo
     ]
     assert "not registered" in found[2]["error"]
     assert found[2]["min_ms"] is None
-    assert rows(ping("nobody:3181", "-n", "2"), 6)[0]["sent"] == 2
+    assert items(ping("nobody:3181", "-n", "2"), 6)[0]["sent"] == 2
 
 
 def test_all_means_every_registered_bookie(ping: Probe, bookie: ThreadedBookie) -> None:
-    assert {r["bookie_id"] for r in rows(ping("--all", "-n", "1"))} == {"bookie-1"}
+    assert {r["bookie_id"] for r in items(ping("--all", "-n", "1"))} == {"bookie-1"}
     assert ping("-n", "1").code == 2
 
 
@@ -357,7 +346,7 @@ def test_a_readonly_bookie_answers_all_but_the_add(
     ping: Probe, bkctl: Bkctl, uri: str, bookie: ThreadedBookie
 ) -> None:
     bookie.call(bookie.server.mode.set_read_only(True))
-    found = rows(ping("bookie-1", "-n", "2", "--write"), 9)
+    found = items(ping("bookie-1", "-n", "2", "--write"), 9)
     assert [(r["step"], r["sent"], r["answered"]) for r in found] == [
         ("connect", 2, 2),
         ("info", 2, 2),

@@ -1,6 +1,5 @@
 """`bkctl bookie ok-to-stop` over the ledgers of an SQLite metadata store."""
 
-import json
 from collections.abc import Callable, Sequence
 from typing import Any
 
@@ -17,6 +16,7 @@ from bkctl.operations.bookies import stop_check
 from bkctl.types import BookieId, EntryId, LedgerId, LedgerMetadata, Segment
 from tests.unit.cli.conftest import Bkctl, Result
 from tests.unit.cli.metadata_fixtures import in_store, register, unregister
+from tests.unit.cli.results import item
 from tests.unit.inspection.scripted_cluster import scripted_cluster
 
 B1, B2, B3, B4 = BOOKIES = [BookieId(f"b{n}:3181") for n in (1, 2, 3, 4)]
@@ -46,12 +46,6 @@ def mark(uri: str, ledger_id: int, *missing: BookieId) -> None:
     in_store(uri, work)
 
 
-def verdict(result: Result, code: int) -> dict[str, Any]:
-    assert result.code == code, (result.code, result.out, result.err)
-    (row,) = json.loads(result.out)["items"]
-    return row  # type: ignore[no-any-return]
-
-
 def reasons(row: dict[str, Any]) -> dict[str, bool]:
     return {reason["reason"]: reason["blocks"] for reason in row["reasons"]}
 
@@ -70,7 +64,7 @@ def test_the_whole_document_of_a_yes(ask: Ask, uri: str) -> None:
     register(uri, B1, B2, B3, B4)
     add_ledger(uri, (B1, B2, B3), 3, 2, last=None)
     add_ledger(uri, (B2, B3, B4), 3, 2)
-    assert verdict(ask(B1), 0) == {
+    assert item(ask(B1), 0) == {
         "verdict": "yes",
         "bookies": [B1],
         "not_registered": [],
@@ -96,7 +90,7 @@ def test_the_whole_document_of_a_no(ask: Ask, uri: str) -> None:
     register(uri, B1, B2, B3)
     add_ledger(uri, (B1, B2), 1, 1)
     add_ledger(uri, (B1, B2, B3), 3, 3, last=None)
-    assert verdict(ask(B1), 10) == {
+    assert item(ask(B1), 10) == {
         "verdict": "no",
         "bookies": [B1],
         "not_registered": [],
@@ -163,11 +157,11 @@ def test_the_whole_document_of_a_no(ask: Ask, uri: str) -> None:
 def test_a_stop_is_safe_until_another_bookie_is_down(ask: Ask, uri: str) -> None:
     register(uri, *BOOKIES)
     add_ledger(uri, (B1, B2), 2, 1)
-    assert verdict(ask(B1, "-E", "2"), 0)["verdict"] == "yes"
+    assert item(ask(B1, "-E", "2"), 0)["verdict"] == "yes"
     unregister(uri, B2)
-    row = verdict(ask(B1, "-E", "2"), 10)
+    row = item(ask(B1, "-E", "2"), 10)
     assert reasons(row) == {"last_copy": True}
-    assert verdict(ask(B1, B2, "-E", "2"), 10)["not_registered"] == [B2]
+    assert item(ask(B1, B2, "-E", "2"), 10)["not_registered"] == [B2]
 
 
 def test_bookies_are_judged_all_together(ask: Ask, uri: str) -> None:
@@ -175,16 +169,16 @@ def test_bookies_are_judged_all_together(ask: Ask, uri: str) -> None:
     add_ledger(uri, (B1, B2), 2, 1)
     for one in (B1, B2):
         assert ask(one, "-E", "2").code == 0
-    assert reasons(verdict(ask(B1, B2, "-E", "2"), 10)) == {"last_copy": True}
+    assert reasons(item(ask(B1, B2, "-E", "2"), 10)) == {"last_copy": True}
 
 
 def test_readonly_bookies_take_no_new_ledgers(ask: Ask, uri: str) -> None:
     register(uri, B1, B2, B3)
     register(uri, B4, parent="available/readonly")
-    assert reasons(verdict(ask(B1, "-E", "3"), 10)) == {"new_ledgers": True}
-    assert reasons(verdict(ask(B1, "-E", "3", "--for-restart"), 0)) == {"new_ledgers": False}
+    assert reasons(item(ask(B1, "-E", "3"), 10)) == {"new_ledgers": True}
+    assert reasons(item(ask(B1, "-E", "3", "--for-restart"), 0)) == {"new_ledgers": False}
     assert ask(B4, "-E", "3").code == 0
-    assert reasons(verdict(ask(B1, B2, B3, "--for-restart"), 10)) == {"new_ledgers": True}
+    assert reasons(item(ask(B1, B2, B3, "--for-restart"), 10)) == {"new_ledgers": True}
 
 
 def test_a_restart_waits_for_marks_and_replacements_but_not_for_replicas(ask: Ask, uri: str) -> None:
@@ -192,16 +186,16 @@ def test_a_restart_waits_for_marks_and_replacements_but_not_for_replicas(ask: As
     add_ledger(uri, (B1, B2, B3), 3, 2, last=None)
     add_ledger(uri, (B1, B2, B3), 3, 2)
     mark(uri, 1, B2)
-    stop = verdict(ask(B1), 10)
+    stop = item(ask(B1), 10)
     assert reasons(stop) == {
         "no_replacement": True,
         "under_replicated": True,
         "new_ledgers": True,
         "few_copies": False,
     }
-    assert not any(reasons(verdict(ask(B1, "--for-restart"), 0)).values())
+    assert not any(reasons(item(ask(B1, "--for-restart"), 0)).values())
     unregister(uri, B3)
-    assert reasons(verdict(ask(B1, "--for-restart"), 10))["ack_quorum"]
+    assert reasons(item(ask(B1, "--for-restart"), 10))["ack_quorum"]
 
 
 def test_a_mark_elsewhere_does_not_block(ask: Ask, uri: str) -> None:
@@ -209,15 +203,15 @@ def test_a_mark_elsewhere_does_not_block(ask: Ask, uri: str) -> None:
     add_ledger(uri, (B2, B3), 2, 2)
     mark(uri, 0, B2)
     assert ask(B1, "-E", "3").code == 0
-    assert reasons(verdict(ask(B3, "-E", "3"), 10)) == {"last_copy": True, "under_replicated": True}
+    assert reasons(item(ask(B3, "-E", "3"), 10)) == {"last_copy": True, "under_replicated": True}
 
 
 def test_limit_bounds_what_is_shown_and_not_what_is_counted(ask: Ask, uri: str) -> None:
     register(uri, *BOOKIES)
     add_ledger(uri, (B1,), 1, 1, count=30)
-    row = verdict(ask(B1), 10)
+    row = item(ask(B1), 10)
     assert (row["blocking"], len(row["blocking_ledgers"])) == (30, 30)
-    row = verdict(ask(B1, "--limit", "3"), 10)
+    row = item(ask(B1, "--limit", "3"), 10)
     assert (row["blocking"], [r["ledger_id"] for r in row["blocking_ledgers"]]) == (30, [0, 1, 2])
 
 
@@ -261,7 +255,7 @@ def test_bookies_that_do_not_answer_are_not_counted_on(bkctl: Bkctl, ask: Ask, u
     register(uri, B1, BookieId("127.0.0.1:1"))
     add_ledger(uri, (B1, BookieId("127.0.0.1:1")), 2, 1)
     assert ask(B1, "-E", "1").code == 0
-    row = verdict(bkctl("bookie", "ok-to-stop", B1, "-E", "1", "-u", uri, "-o", "json"), 10)
+    row = item(bkctl("bookie", "ok-to-stop", B1, "-E", "1", "-u", uri, "-o", "json"), 10)
     assert row["silent"] == ["127.0.0.1:1"]
     assert row["silent_because"] == {"127.0.0.1:1": "connection refused"}
     assert reasons(row) == {"last_copy": True, "new_ledgers": True}
@@ -276,10 +270,10 @@ def test_replicas_that_a_bookie_lost_and_still_copies_back_are_not_counted_on(bk
         for ledger_id in (1, 2):
             cluster.ledger(ledger_id, sizes=(2, 2, 2))
         restart = ("bookie", "ok-to-stop", "a", "--for-restart", "-u", uri)
-        assert verdict(bkctl(*restart, "-o", "json"), 0)["incomplete"] == []
+        assert item(bkctl(*restart, "-o", "json"), 0)["incomplete"] == []
         cluster["b"].limbo = True
         del cluster["b"].entries[1]
-        row = verdict(bkctl(*restart, "-o", "json"), 10)
+        row = item(bkctl(*restart, "-o", "json"), 10)
         assert (row["incomplete"], reasons(row)) == (
             ["b"],
             {"last_copy": True, "under_replicated": False, "few_copies": False},
@@ -300,7 +294,7 @@ def test_metadata_that_cannot_be_read_blocks(ask: Ask, uri: str) -> None:
         await store.tree.set(f"{store.root}/00/0000/L0000", b"BookieMetadataFormatVersion\t9\n", 0)
 
     in_store(uri, damage)
-    row = verdict(ask(B1), 10)
+    row = item(ask(B1), 10)
     assert reasons(row) == {"unreadable": True}
     assert [r["ledger_id"] for r in row["blocking_ledgers"]] == [0]
 
@@ -315,7 +309,7 @@ def test_a_mark_that_cannot_be_read_blocks(ask: Ask, uri: str) -> None:
         await store.tree.set(path, b"\xff{{", 0)
 
     in_store(uri, damage)
-    assert reasons(verdict(ask(B1), 10)) == {"unreadable": True}
+    assert reasons(item(ask(B1), 10)) == {"unreadable": True}
 
 
 def test_a_stray_node_is_named_and_passed_over(ask: Ask, uri: str) -> None:
@@ -323,7 +317,7 @@ def test_a_stray_node_is_named_and_passed_over(ask: Ask, uri: str) -> None:
     register(uri, *BOOKIES)
     add_ledger(uri, (B2, B3), 2, 2)
     in_store(uri, lambda store: stray(store))
-    assert verdict(ask(B1), 0)["complete"]
+    assert item(ask(B1), 0)["complete"]
     assert "/ledgers/00/0000/other is not a ledger" in ask(B1).err
 
 
@@ -375,7 +369,7 @@ def test_a_bookie_that_leaves_meanwhile_takes_the_yes_with_it(
         await store.tree.delete(f"{store.root}/available/{B4}", -1)
 
     monkeypatch.setattr(stop_check, "_scan_ledgers", leaving)
-    row = verdict(ask(B1), 10)
+    row = item(ask(B1), 10)
     assert reasons(row) == {"changed": True}
     assert B4 in row["problem"]
 
@@ -383,6 +377,6 @@ def test_a_bookie_that_leaves_meanwhile_takes_the_yes_with_it(
 def test_an_open_ledger_says_what_new_ones_need(ask: Ask, uri: str) -> None:
     register(uri, *BOOKIES)
     add_ledger(uri, BOOKIES, 2, 2)
-    assert verdict(ask(B1), 10)["ensemble_size"] == 4  # the newest, where none is open
+    assert item(ask(B1), 10)["ensemble_size"] == 4  # the newest, where none is open
     add_ledger(uri, (B2, B3), 2, 2, last=None)
-    assert verdict(ask(B1), 0)["ensemble_size"] == 2
+    assert item(ask(B1), 0)["ensemble_size"] == 2

@@ -17,6 +17,7 @@ from bkctl.monitoring.snapshot import BookieState, GcStatistics, Replication, Sp
 from bkctl.types import LedgerId, MetadataState
 from tests.unit.cli.conftest import Bkctl
 from tests.unit.cli.fake_cluster import FakeMonitoredCluster, put_in_place
+from tests.unit.cli.results import items_of_kind
 from tests.unit.monitoring.fake_source import GIB, START_MS, TIB, FakeClock, FakeSource, bookie_id, ledger
 
 ONE, TWO, THREE = bookie_id(0), bookie_id(1), bookie_id(2)
@@ -33,11 +34,7 @@ def pause_gc(cluster: FakeMonitoredCluster, *reasons: str) -> None:
 
 
 def items(bkctl: Bkctl, code: int, kind: str, *arguments: str) -> list[dict[str, Any]]:
-    result = bkctl("cluster", *arguments, "-o", "json")
-    assert result.code == code, result.err
-    document = json.loads(result.out)
-    assert (document["apiVersion"], document["kind"]) == ("bkctl/v1", kind)
-    return document["items"]  # type: ignore[no-any-return]
+    return items_of_kind(bkctl("cluster", *arguments, "-o", "json"), kind, code)
 
 
 # -- status --------------------------------------------------------------------------------------

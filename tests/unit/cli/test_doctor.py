@@ -20,6 +20,7 @@ from bkctl.runtime.memory_limit import MemoryLimit
 from bkctl.server.disk_monitor import DirectoryReport, DirectoryRole, DirectoryState
 from bkctl.storage.mounts import Mount
 from tests.unit.cli.conftest import Bkctl, Result
+from tests.unit.cli.results import items_of_kind
 
 
 @pytest.fixture
@@ -64,10 +65,7 @@ def machine(monkeypatch: pytest.MonkeyPatch) -> dict[str, Any]:
 
 
 def items(result: Result, code: int) -> list[dict[str, Any]]:
-    assert result.code == code, (result.code, result.out, result.err)
-    document = json.loads(result.out)
-    assert (document["apiVersion"], document["kind"]) == ("bkctl/v1", "DoctorCheckList")
-    return document["items"]  # type: ignore[no-any-return]
+    return items_of_kind(result, "DoctorCheckList", code)
 
 
 def row(

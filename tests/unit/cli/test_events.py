@@ -15,6 +15,7 @@ from bkctl.types import LedgerId, MetadataState
 from tests.unit.cli.conftest import Bkctl
 from tests.unit.cli.fake_cluster import FakeMonitoredCluster, put_in_place
 from tests.unit.cli.metadata_fixtures import create_ledgers
+from tests.unit.cli.results import items_of_kind
 from tests.unit.monitoring.fake_source import bookie_id, ledger
 from tests.unit.tui.recorded import record
 
@@ -29,11 +30,7 @@ def cluster(monkeypatch: pytest.MonkeyPatch, _own_configuration: None) -> FakeMo
 
 
 def told(bkctl: Bkctl, *arguments: str) -> list[dict[str, Any]]:
-    result = bkctl("events", "-o", "json", *arguments)
-    assert result.code == 0, result.err
-    document = json.loads(result.out)
-    assert (document["apiVersion"], document["kind"]) == ("bkctl/v1", "EventList")
-    return document["items"]  # type: ignore[no-any-return]
+    return items_of_kind(bkctl("events", "-o", "json", *arguments), "EventList")
 
 
 def test_a_new_cluster_has_no_events(bkctl: Bkctl, uri: str) -> None:

@@ -1,7 +1,5 @@
 """`bkctl explain`: every code that a user may meet has its text, and is found by each of its names."""
 
-import json
-
 import pytest
 
 from bkctl import errors
@@ -10,15 +8,14 @@ from bkctl.cli.exit_codes import BOOKIE_START_MEANINGS, BOOKIE_START_NEXT_STEPS,
 from bkctl.formats.result_code import ResultCode
 from bkctl.monitoring.health_codes import EXPLANATIONS
 from tests.unit.cli.conftest import Bkctl
+from tests.unit.cli.json_output import items
 
 # All constants of BKException.Code in Apache BookKeeper 4.18.0, but UNINITIALIZED.
 JAVA = [*range(-25, 1), *range(-108, -99), -200, -999]
 
 
 def names(bkctl: Bkctl, word: str) -> list[str]:
-    result = bkctl("explain", word, "-o", "json")
-    assert result.code == 0, result.err
-    return [item["name"] for item in json.loads(result.out)["items"]]
+    return [item["name"] for item in items(bkctl, "explain", word)]
 
 
 def test_no_code_lacks_a_text() -> None:

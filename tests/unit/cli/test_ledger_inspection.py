@@ -20,7 +20,7 @@ from bkctl.types import DigestType, LedgerId, MetadataState
 from tests.support.module_time import shorten_sleeps, step_clock
 from tests.unit.cli.conftest import Bkctl, Result
 from tests.unit.cli.inspection_helpers import flip
-from tests.unit.cli.results import items
+from tests.unit.cli.results import item, items
 from tests.unit.inspection.scripted_cluster import ScriptedCluster, scripted_cluster
 
 OPEN, IN_RECOVERY = MetadataState.OPEN, MetadataState.IN_RECOVERY
@@ -521,15 +521,10 @@ def test_off_a_terminal_progress_is_a_line_now_and_then(
 # -- diagnose --------------------------------------------------------------------------------------
 
 
-def diagnosed(result: Result, code: int) -> dict[str, Any]:
-    (row,) = items(result, code)
-    return row
-
-
 def test_diagnose_as_data(bkctl: Bkctl, cluster: ScriptedCluster) -> None:
     cluster.ledger(42, state=IN_RECOVERY)
     cluster.down("b", "c")
-    row = diagnosed(bkctl("ledger", "diagnose", "42", "--watch", "0", "-o", "json"), 10)
+    row = item(bkctl("ledger", "diagnose", "42", "--watch", "0", "-o", "json"), 10)
     for bookie in row["bookies"]:
         bookie["error"] = bookie["error"] and "refused"
     silent = {
@@ -611,7 +606,7 @@ def test_diagnose_in_words_ends_with_verdict_and_next_command(bkctl: Bkctl, clus
 
 def test_diagnose_sees_a_writer_at_work(bkctl: Bkctl, cluster: ScriptedCluster) -> None:
     cluster.ledger(42, state=OPEN)
-    quiet = diagnosed(bkctl("ledger", "diagnose", "42", "--watch", "10ms", "-o", "json"), 0)
+    quiet = item(bkctl("ledger", "diagnose", "42", "--watch", "10ms", "-o", "json"), 0)
     assert (quiet["verdict"], quiet["moved"]) == ("WRITER_UNKNOWN", False)
     late = cluster["a"].entries[42].pop(9)
     looks = 0
@@ -623,7 +618,7 @@ def test_diagnose_sees_a_writer_at_work(bkctl: Bkctl, cluster: ScriptedCluster) 
             cluster["a"].entries[42][9] = late
 
     cluster["a"].before_answer = added
-    alive = diagnosed(bkctl("ledger", "diagnose", "42", "--watch", "10ms", "-o", "json"), 0)
+    alive = item(bkctl("ledger", "diagnose", "42", "--watch", "10ms", "-o", "json"), 0)
     assert (alive["verdict"], alive["moved"], looks) == ("WRITER_ALIVE", True, 2)
 
 
@@ -640,7 +635,7 @@ def test_a_bookie_whose_last_entry_decreases_is_not_taken_for_a_writer(
             cluster["a"].entries[42].pop(9, None)
 
     cluster["a"].before_answer = forgotten
-    row = diagnosed(bkctl("ledger", "diagnose", "42", "--watch", "10ms", "-o", "json"), 0)
+    row = item(bkctl("ledger", "diagnose", "42", "--watch", "10ms", "-o", "json"), 0)
     assert (row["verdict"], row["moved"], looks) == ("WRITER_UNKNOWN", False, 2)
 
 
@@ -651,13 +646,13 @@ def test_diagnose_reports_markers_and_their_worker(bkctl: Bkctl, cluster: Script
     cluster.store(underreplication.ledger_path("", LedgerId(42)).lstrip("/"), marked)
     locked = underreplication.encode_bookie("worker-1")
     cluster.store(underreplication.lock_path("", LedgerId(42)).lstrip("/"), locked)
-    row = diagnosed(bkctl("ledger", "diagnose", "42", "-o", "json"), 7)
+    row = item(bkctl("ledger", "diagnose", "42", "-o", "json"), 7)
     assert (row["verdict"], row["mark"]) == ("REPLICAS_MISSING", {"missing": ["b"], "worker": "worker-1"})
 
 
 def test_diagnose_of_corrupt_metadata_is_a_verdict(bkctl: Bkctl, cluster: ScriptedCluster) -> None:
     cluster.store("00/0000/L0042", b"BookieMetadataFormatVersion\t3\nxx")
-    row = diagnosed(bkctl("ledger", "diagnose", "42", "-o", "json"), 7)
+    row = item(bkctl("ledger", "diagnose", "42", "-o", "json"), 7)
     assert (row["verdict"], row["state"], row["bookies"]) == ("METADATA_DAMAGED", None, [])
     words = bkctl("ledger", "diagnose", "42").out.splitlines()
     assert words[-2:] == ["verdict: METADATA_DAMAGED", "next: bkctl ledger show 42"]
@@ -668,7 +663,7 @@ def test_metadata_that_describes_no_ledger_is_corrupt(
     bkctl: Bkctl, cluster: ScriptedCluster, segments: dict[int, str]
 ) -> None:
     cluster.ledger(42, [], segments=segments)
-    row = diagnosed(bkctl("ledger", "diagnose", "42", "-o", "json"), 7)
+    row = item(bkctl("ledger", "diagnose", "42", "-o", "json"), 7)
     assert row["verdict"] == "METADATA_DAMAGED"
     assert bkctl("ledger", "replicas", "42").code == 7
     assert bkctl("ledger", "verify", "42").code == 7

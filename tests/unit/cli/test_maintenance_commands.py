@@ -1,14 +1,13 @@
 """`bkctl bookie maintenance` and `bkctl cluster rolling-restart` over scripted bookies."""
 
-import json
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import Any
 
 import pytest
 
 from bkctl.operations.bookies import rolling_restart
 from tests.unit.cli.conftest import Bkctl, Result
+from tests.unit.cli.results import items
 from tests.unit.inspection.scripted_cluster import ScriptedCluster, scripted_cluster
 from tests.unit.operations.bookies.restartable import poll_quickly
 
@@ -28,14 +27,9 @@ def run(bkctl: Bkctl, cluster: ScriptedCluster) -> Run:
     return lambda *words: bkctl(*words, "-u", cluster.uri)
 
 
-def rows(result: Result, code: int = 0) -> list[dict[str, Any]]:
-    assert result.code == code, result
-    return list(json.loads(result.out)["items"])
-
-
 def test_a_maintenance_is_started_listed_and_stopped(run: Run) -> None:
     group = "bookie", "maintenance"
-    (row,) = rows(run(*group, "start", "a", "--for", "1h", "--reason", "new \x1b[5m disk", "-o", "json"))
+    (row,) = items(run(*group, "start", "a", "--for", "1h", "--reason", "new \x1b[5m disk", "-o", "json"))
     assert list(row) == ["bookie_id", "state", "left_s", "since", "until", "holder", "reason"]
     assert (row["bookie_id"], row["state"], row["left_s"]) == ("a", "active", 3600)
     assert r"new \x1b[5m disk" in run(*group, "list").out
@@ -46,7 +40,7 @@ def test_a_maintenance_is_started_listed_and_stopped(run: Run) -> None:
     explained = run("bookie", "ok-to-stop", "b", "--explain")
     assert (explained.code, "in maintenance, so counted as stopping too: a" in explained.out) == (10, True)
     assert [run(*group, "stop", *words).code for words in ((), ("a", "--all"), ("z",))] == [2, 2, 3]
-    assert [row["state"] for row in rows(run(*group, "stop", "a", "-o", "json"))] == ["ended"]
+    assert [row["state"] for row in items(run(*group, "stop", "a", "-o", "json"))] == ["ended"]
     assert "no bookie is in maintenance" in run(*group, "list").err
 
 
@@ -55,7 +49,7 @@ def test_a_dry_run_shows_the_commands_and_the_verdicts(
 ) -> None:
     line = "cluster", "rolling-restart", "--exec", f"touch {tmp_path}/ran-{{bookie}}"
     cluster.ledger(2, sizes=(1, 1, 1), segments={0: "b"})
-    planned = rows(run(*line, "--dry-run", "-o", "json"), 4)
+    planned = items(run(*line, "--dry-run", "-o", "json"), 4)
     assert [(row["bookie_id"], row["verdict"]) for row in planned] == [
         ("a", "yes"),
         ("b", "no"),
@@ -77,10 +71,10 @@ def test_a_failing_command_stops_the_run_and_a_corrected_one_resumes_it(
     line = "cluster", "rolling-restart", "--yes", "--pause", "0", "-o", "json", "--exec"
     monkeypatch.setattr(rolling_restart.RollingRestart, "_obstacle", healthy)  # these bookies cannot restart
     failed = run(*line, "test {bookie} = a")
-    assert [row["outcome"] for row in rows(failed, 9)] == ["restarted", "failed", "pending"]
+    assert [row["outcome"] for row in items(failed, 9)] == ["restarted", "failed", "pending"]
     assert "bkctl: the restart command exited with code 1" in failed.err
     assert run(*line, "true {bookie}").code == 8
-    resumed = rows(run(*line, "true {bookie}", "--resume"))
+    resumed = items(run(*line, "true {bookie}", "--resume"))
     assert [row["outcome"] for row in resumed] == ["earlier", "restarted", "restarted"]
     assert run("undo", "list", "-o", "name").out == ""
 

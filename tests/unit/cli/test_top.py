@@ -1,6 +1,5 @@
 """`bkctl top` without a terminal: single snapshots, recordings and invalid options."""
 
-import json
 import subprocess
 import sys
 from pathlib import Path
@@ -9,6 +8,7 @@ from typing import Any
 import pytest
 
 from tests.unit.cli.conftest import Bkctl
+from tests.unit.cli.results import items_of_kind
 
 GOLDEN = {
     "state": "unhealthy",
@@ -80,12 +80,8 @@ REPLICATION = {
 
 
 def once(bkctl: Bkctl, *arguments: str) -> dict[str, Any]:
-    result = bkctl("top", "--once", "-o", "json", *arguments)
-    assert result.code == 0, result.err
-    document = json.loads(result.out)
-    assert (document["apiVersion"], document["kind"]) == ("bkctl/v1", "ClusterSnapshot")
-    (item,) = document["items"]
-    return item  # type: ignore[no-any-return]
+    (item,) = items_of_kind(bkctl("top", "--once", "-o", "json", *arguments), "ClusterSnapshot")
+    return item
 
 
 def test_one_snapshot_of_an_empty_cluster(bkctl: Bkctl, uri: str) -> None:
