@@ -14,8 +14,8 @@ import pytest
 
 from bkctl.__main__ import main
 from bkctl.formats.small_files import LogMark, encode_last_mark
-from bkctl.metadata.store import MetadataStore
 from tests.unit.cli.conftest import Result
+from tests.unit.cli.metadata_fixtures import open_store
 from tests.unit.cli.threaded_bookie import ThreadedBookie
 from tests.unit.offline.bookie_disks import DB, copied
 from tests.unit.offline.sample_files import flipped, usual_journal, usual_log
@@ -95,15 +95,12 @@ async def _write_nodes(uri: str) -> None:
         f"{topics}/new": b"",
         "/admin/clusters/here": b"{}",
     }
-    store = await MetadataStore.open(uri)
-    try:
+    async with open_store(uri) as store:
         for path, data in nodes.items():
             await store.tree.create(path, data, parents=True)
         await store.underreplication.prepare()
         for ledger_id, bookie_id in ((101, "b2"), (102, "b10"), (103, "b2")):
             await store.underreplication.add_missing(ledger_id, [bookie_id], ledger_id)
-    finally:
-        await store.close()
 
 
 def _write_files(work: Path) -> None:

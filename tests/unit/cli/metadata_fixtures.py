@@ -3,7 +3,7 @@
 import asyncio
 import contextlib
 import threading
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from pathlib import Path
 from typing import Any, TypeVar
 
@@ -24,15 +24,41 @@ ENSEMBLE = tuple(BookieId(f"10.0.0.{n}:3181") for n in (1, 2, 3))
 FAR = 1 << 33  # the id of a ledger in long form
 
 
-def in_store(uri: str, work: Callable[[MetadataStore], Awaitable[T]]) -> T:
+@contextlib.asynccontextmanager
+async def open_store(uri: str, **options: Any) -> AsyncIterator[MetadataStore]:
+    store = await MetadataStore.open(uri, **options)
+    try:
+        yield store
+    finally:
+        await store.close()
+
+
+def in_store(uri: str, work: Callable[[MetadataStore], Awaitable[T]], **options: Any) -> T:
     async def run() -> T:
-        store = await MetadataStore.open(uri)
-        try:
+        async with open_store(uri, **options) as store:
             return await work(store)
-        finally:
-            await store.close()
 
     return asyncio.run(run())
+
+
+@contextlib.contextmanager
+def held_session(uri: str, work: Callable[[MetadataStore], Awaitable[None]]) -> Iterator[None]:
+    """Run `work`, and keep its session, and so its ephemeral nodes, until the block ends."""
+    ready, over = threading.Event(), threading.Event()
+
+    async def hold(store: MetadataStore) -> None:
+        await work(store)
+        ready.set()
+        await asyncio.to_thread(over.wait)
+
+    session = threading.Thread(target=in_store, args=(uri, hold))
+    session.start()
+    try:
+        assert ready.wait(timeout=60)
+        yield
+    finally:
+        over.set()
+        session.join()
 
 
 def ledger(state: MetadataState, **changes: Any) -> LedgerMetadata:
@@ -56,10 +82,8 @@ def create_ledgers(uri: str, states: list[MetadataState]) -> list[int]:
     return sorted(ids)
 
 
-@contextlib.contextmanager
-def registered_bookies(uri: str) -> Iterator[None]:
+def registered_bookies(uri: str) -> contextlib.AbstractContextManager[None]:
     """Bookie 1 writable, 2 read-only, 3 lost, as long as this lasts; then all three are lost."""
-    ready, over = threading.Event(), threading.Event()
 
     async def hold(store: MetadataStore) -> None:
         for bookie_id in ENSEMBLE:
@@ -70,17 +94,8 @@ def registered_bookies(uri: str) -> Iterator[None]:
             info = BookieServiceInfo((endpoint,), {"version": "1"})
             manager = RegistrationManager(store.tree, store.root)
             await manager.register(bookie_id, info, readonly=readonly)
-        ready.set()
-        await asyncio.to_thread(over.wait)
 
-    session = threading.Thread(target=in_store, args=(uri, hold))
-    session.start()
-    try:
-        assert ready.wait(timeout=60)
-        yield
-    finally:
-        over.set()
-        session.join()
+    return held_session(uri, hold)
 
 
 def register(uri: str, *bookies: BookieId, parent: str = "available") -> None:
@@ -99,14 +114,8 @@ def unregister(uri: str, bookie_id: BookieId) -> None:
 
 
 def node(uri: str, path: str) -> tuple[bytes, int]:
-    found = []
-
-    async def read(store: MetadataStore) -> None:
-        data, stat = await store.tree.get(path)
-        found.append((data, stat.version))
-
-    in_store(uri, read)
-    return found[0]
+    data, stat = in_store(uri, lambda store: store.tree.get(path))
+    return data, stat.version
 
 
 async def _populate(store: MetadataStore) -> None:

@@ -1,11 +1,8 @@
 """`bkctl autorecovery` and its old names: the switch, the auditor, the marks and the locks in the store."""
 
-import asyncio
 import contextlib
 import json
-import threading
 import time
-from collections.abc import Iterator
 
 import pytest
 
@@ -14,7 +11,7 @@ from bkctl.metadata.store import MetadataStore
 from bkctl.metadata.underreplication import AutorecoveryProcess, ReplicationLock
 from bkctl.types import BookieId, EntryId, LedgerId, LedgerMetadata, Segment
 from tests.unit.cli.conftest import Bkctl
-from tests.unit.cli.metadata_fixtures import in_store, registered_bookies
+from tests.unit.cli.metadata_fixtures import held_session, in_store, node, registered_bookies
 from tests.unit.cli.results import items
 from tests.unit.pulsar.broker_bytes import made_for
 
@@ -22,17 +19,13 @@ from tests.unit.pulsar.broker_bytes import made_for
 def mark(uri: str, **missing: str) -> None:
     """`l7="b1"`: ledger 7 lacks the copies of b1. Ledger 9 has a mark that nobody can read."""
 
-    async def make() -> None:
-        store = await MetadataStore.open(uri)
-        try:
-            for name, bookie_id in missing.items():
-                await store.underreplication.add_missing(LedgerId(int(name[1:])), [BookieId(bookie_id)], 1000)
-            path = f"{store.root}/underreplication/ledgers/0000/0000/0000/0009/urL0000000009"
-            await store.tree.create(path, b"what", parents=True)
-        finally:
-            await store.close()
+    async def make(store: MetadataStore) -> None:
+        for name, bookie_id in missing.items():
+            await store.underreplication.add_missing(LedgerId(int(name[1:])), [BookieId(bookie_id)], 1000)
+        path = f"{store.root}/underreplication/ledgers/0000/0000/0000/0009/urL0000000009"
+        await store.tree.create(path, b"what", parents=True)
 
-    asyncio.run(make())
+    in_store(uri, make)
 
 
 def test_marked_ledgers_are_listed_with_the_lost_bookies(bkctl: Bkctl, uri: str) -> None:
@@ -69,10 +62,8 @@ def test_the_switch_may_be_used_twice(bkctl: Bkctl, uri: str) -> None:
     assert bkctl("autorecovery", "off", "-u", uri, "--read-only").code == 4
 
 
-@contextlib.contextmanager
-def restoring(uri: str, name: str, *locked: int) -> Iterator[None]:
+def restoring(uri: str, name: str, *locked: int) -> contextlib.AbstractContextManager[None]:
     """An elected process with the locks of some ledgers, as long as this lasts."""
-    ready, over = threading.Event(), threading.Event()
 
     async def hold(store: MetadataStore) -> None:
         marks = store.underreplication
@@ -81,29 +72,13 @@ def restoring(uri: str, name: str, *locked: int) -> Iterator[None]:
         await marks.wait_until_elected(BookieId(name))
         for ledger_id in locked:
             assert await marks.lock(LedgerId(ledger_id), "host-of-" + name)
-        ready.set()
-        await asyncio.to_thread(over.wait)
 
-    session = threading.Thread(target=in_store, args=(uri, hold))
-    session.start()
-    try:
-        assert ready.wait(timeout=60)
-        yield
-    finally:
-        over.set()
-        session.join()
+    return held_session(uri, hold)
 
 
 def delay_writes(uri: str) -> int:
     """How often the delay was written: each time after the first one asks for an audit."""
-    versions = []
-
-    async def read(store: MetadataStore) -> None:
-        node = await store.tree.get(f"{store.root}/underreplication/lostBookieRecoveryDelay")
-        versions.append(node.stat.version)
-
-    in_store(uri, read)
-    return versions[0]
+    return node(uri, "/ledgers/underreplication/lostBookieRecoveryDelay")[1]
 
 
 def test_the_reason_distinguishes_lost_bookies_from_those_that_are_back(bkctl: Bkctl, uri: str) -> None:

@@ -1,6 +1,5 @@
 """`bkctl bookie du`, `why-readonly` and `expand`, on disks that Apache BookKeeper and bkctl wrote."""
 
-import asyncio
 import re
 import shutil
 from collections.abc import Awaitable, Callable
@@ -18,6 +17,7 @@ from bkctl.storage.fs import OsFs
 from bkctl.types import BookieId, EntryId, LedgerId, LedgerMetadata, Segment
 from tests.support.embedded_bookie import Wire, add, entry, read, settings_for
 from tests.unit.cli.conftest import Bkctl, Result
+from tests.unit.cli.metadata_fixtures import in_store
 from tests.unit.cli.results import items
 from tests.unit.offline.bookie_disks import DB, IDX, changed_ledgers, copied, untouched
 from tests.unit.pulsar.broker_bytes import made_for
@@ -73,16 +73,14 @@ def test_du_and_gc_explain_name_owners(bkctl: Bkctl, tmp_path: Path, uri: str) -
     largest, second, *others = sizes
     orders = made_for("managed-ledger", managed_ledger="public/default/persistent/orders", cursor="s")
 
-    async def store_metadata() -> None:
-        store = await MetadataStore.open(uri)
+    async def store_metadata(store: MetadataStore) -> None:
         for ledger_id, custom_metadata in ((largest, orders), (second, {"application": b"mine"})):
             metadata = LedgerMetadata(
                 1, 1, 1, (Segment(EntryId(0), (BookieId("b"),)),), custom_metadata=custom_metadata
             )
             await store.ledgers.create(metadata, LedgerId(ledger_id), creator_token=1)
-        await store.close()
 
-    asyncio.run(store_metadata())
+    in_store(uri, store_metadata)
     topic, cursor = "persistent://public/default/orders", "persistent://public/default/orders cursor s"
     assert [row["owner"] for row in used(bkctl, current, "-u", uri)[:3]] == [cursor, "mine", None]
     for by, name in (("topic", topic), ("namespace", "public/default")):
@@ -159,21 +157,17 @@ def settings_of(conf: Path) -> BookieSettings:
 def ran(uri: str, conf: Path, work: Callable[[Wire], Awaitable[None]] | None = None) -> None:
     """A bookie, from its start to its stop."""
 
-    async def scenario() -> None:
-        store = await MetadataStore.open(uri)
+    async def scenario(store: MetadataStore) -> None:
+        server = await start_bookie(settings_of(conf), store, Environment(OsFs()))
         try:
-            server = await start_bookie(settings_of(conf), store, Environment(OsFs()))
-            try:
-                if work is not None:
-                    await work(await Wire.to(server))
-            finally:
-                await server.stop()
-                while Wire.opened:
-                    await Wire.opened.pop().close()
+            if work is not None:
+                await work(await Wire.to(server))
         finally:
-            await store.close()
+            await server.stop()
+            while Wire.opened:
+                await Wire.opened.pop().close()
 
-    asyncio.run(scenario())
+    in_store(uri, scenario)
 
 
 async def add_two(wire: Wire) -> None:
@@ -256,13 +250,11 @@ def test_an_interrupted_expansion_is_finished_by_the_next(bkctl: Bkctl, uri: str
     assert expanded(bkctl, conf, "--yes").code == 0
     (tmp_path / "ledgers-0/current/VERSION").write_bytes(before)  # as if it had stopped before this one
 
-    async def metadata_too() -> None:
-        store = await MetadataStore.open(uri)
+    async def metadata_too(store: MetadataStore) -> None:
         (bookie_id,) = await store.cookies.list()
         await store.cookies.update(bookie_id, cookie_format.decode(before), -1)
-        await store.close()
 
-    asyncio.run(metadata_too())
+    in_store(uri, metadata_too)
     (row,) = items(expanded(bkctl, conf, "--yes"))
     assert row["state"] == "expanded"
     ran(uri, conf, add_two)

@@ -18,6 +18,7 @@ from bkctl.operations.bookies import probe as probe_module
 from bkctl.operations.bookies import scratch_ledger
 from bkctl.types import BookieId, LedgerId, LedgerMetadata, Versioned
 from tests.unit.cli.conftest import Bkctl, Result
+from tests.unit.cli.metadata_fixtures import in_store
 from tests.unit.cli.results import item, items
 from tests.unit.cli.threaded_bookie import ThreadedBookie
 
@@ -189,17 +190,15 @@ def test_loading_what_asks_the_bookie_is_not_held_against_it(
 
 
 def test_an_admin_service_on_another_machine_s_loopback_is_not_asked(probe: Probe, uri: str) -> None:
-    async def register() -> None:
+    async def register(store: MetadataStore) -> None:
         endpoints = (
             Endpoint("bookie", "203.0.113.7", 3181, BOOKIE_RPC),  # TEST-NET-3: nobody's
             Endpoint("admin", "127.0.0.1", 1, ADMIN_GRPC),
         )
-        store = await MetadataStore.open(uri)
         data = service_info.encode(BookieServiceInfo(endpoints))
         await store.tree.create(f"{store.root}/available/far:3181", data, parents=True)
-        await store.close()
 
-    asyncio.run(register())
+    in_store(uri, register)
     row = item(probe("far:3181", "--ready"))
     assert (row["registered"], row["serving"]) == ("rw", None)
 

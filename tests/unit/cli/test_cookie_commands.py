@@ -1,6 +1,5 @@
 """`bkctl cookie`: what metadata store, directories and configuration say, and where they differ."""
 
-import asyncio
 from pathlib import Path
 from typing import Any
 
@@ -12,6 +11,7 @@ from bkctl.metadata.store import MetadataStore
 from bkctl.types import BookieId
 from tests.support.sweeps import sweep
 from tests.unit.cli.conftest import Bkctl
+from tests.unit.cli.metadata_fixtures import in_store
 from tests.unit.cli.results import items
 from tests.unit.offline.bookie_disks import untouched
 
@@ -24,7 +24,7 @@ class Bookie:
     def __init__(self, home: Path, uri: str) -> None:
         self.uri = uri
         self.journal, self.ledgers = str(home / "journal"), [str(home / "l1"), str(home / "l2")]
-        self.instance_id = asyncio.run(self._instance_id())
+        self.instance_id = in_store(uri, lambda store: read_instance_id(store.tree, store.root))
         self.cookie = cookie_format.make_cookie(BOOKIE, [self.journal], self.ledgers, self.instance_id)
         for name in (self.journal, *self.ledgers):
             (Path(name) / "current").mkdir(parents=True)
@@ -41,23 +41,14 @@ class Bookie:
         return ("cookie", "diff", changes.get("bookie", BOOKIE), *options, *uri, "-o", "json")
 
     def store(self, data: bytes | None, bookie_id: str = BOOKIE) -> None:
-        async def write() -> None:
-            store = await MetadataStore.open(self.uri)
+        async def write(store: MetadataStore) -> None:
             path = f"{store.root}/cookies/{bookie_id}"
             if await store.tree.exists(path) is not None:
                 await store.tree.delete(path, -1)
             if data is not None:
                 await store.tree.create(path, data, parents=True)
-            await store.close()
 
-        asyncio.run(write())
-
-    async def _instance_id(self) -> str | None:
-        store = await MetadataStore.open(self.uri)
-        try:
-            return await read_instance_id(store.tree, store.root)
-        finally:
-            await store.close()
+        in_store(self.uri, write)
 
 
 @pytest.fixture

@@ -4,7 +4,6 @@ The fixture `bkctl` also checks every column with the values that any test makes
 """
 
 import ast
-import asyncio
 import importlib
 import sqlite3
 import sys
@@ -17,10 +16,10 @@ from bkctl import cli
 from bkctl.cli.render import Column
 from bkctl.filters.values import ValueType
 from bkctl.formats import service_uri
-from bkctl.metadata.store import MetadataStore
 from bkctl.operations.ledgers import scan
 from bkctl.runtime.timestamps import now_ms
 from tests.support.filter_check import check_column
+from tests.unit.cli.metadata_fixtures import in_store
 
 DAY_MS = 86_400_000
 TIME = "2026-03-10T11:30:15.250Z"
@@ -72,13 +71,11 @@ class Cluster:
     def __init__(self, bkctl, uri):
         self.uri = uri
         self._bkctl = bkctl
-        asyncio.run(self._register())
+        in_store(uri, self._register)
 
-    async def _register(self):
-        store = await MetadataStore.open(self.uri)
+    async def _register(self, store):
         for number in (1, 2, 3):
             await store.tree.create(f"{store.root}/available/host-{number}:3181")
-        await store.close()
 
     def run(self, *words):
         return self._bkctl(*words, "-u", self.uri)

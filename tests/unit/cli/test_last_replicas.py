@@ -19,10 +19,10 @@ from bkctl.formats.bookie_history import (
     encode_record,
 )
 from bkctl.formats.result_code import ResultCode
-from bkctl.metadata.store import MetadataStore
 from bkctl.operations.bookies.stop_check import check_stop
 from bkctl.operations.metadata.undo_log import undo_files
 from bkctl.types import MetadataState
+from tests.unit.cli.metadata_fixtures import open_store
 from tests.unit.cli.results import items
 from tests.unit.cli.threaded_bookie import ThreadedBookie
 from tests.unit.inspection.scripted_cluster import scripted_cluster
@@ -233,11 +233,8 @@ async def test_giving_up_a_directory_needs_a_listed_replica_although_all_bookies
     cluster.ledger(1, sizes=(2, 2, 2))
     cluster["b"].entries.clear()
     options = {"for_restart": False, "ensemble_size": 1, "trust_registration": False, "listed_max": 1}
-    store = await MetadataStore.open(uri)
-    try:
+    async with open_store(uri) as store:
         check = await check_stop(
             store, NO_CREDENTIALS, frozenset("a"), progress=None, permanent=True, **options
         )
-    finally:
-        await store.close()
     assert [each.reason for each in check.blocking_ledgers] == ["last_copy"]

@@ -1,6 +1,5 @@
 """A ledger from `ledger create` gets only one writer, even in a race."""
 
-import asyncio
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from typing import Any
@@ -12,6 +11,7 @@ from bkctl.metadata.ledgers import LedgerManager
 from bkctl.metadata.store import MetadataStore
 from bkctl.operations.ledgers.create import claim_ledger
 from bkctl.types import BookieId, EntryId, LedgerId, LedgerMetadata, MetadataState, Segment, Versioned
+from tests.unit.cli.metadata_fixtures import in_store
 
 MARK = {"bkctl.unclaimed": b"", "k": b"v"}
 CREATED = LedgerMetadata(
@@ -47,18 +47,14 @@ def claim(
 ) -> LedgerMetadata:
     """Create a ledger and become its writer; `between` happens between the look and the claim."""
 
-    async def run() -> LedgerMetadata:
-        store = await MetadataStore.open(uri)
-        try:
-            ledger_id, _ = await store.ledgers.create(metadata, creator_token=1)
-            ledgers: Any = Ledgers(store, between)
-            taken = await claim_ledger(ledgers, ledger_id, password)
-            assert taken == await store.ledgers.read(ledger_id)
-            return taken.value
-        finally:
-            await store.close()
+    async def run(store: MetadataStore) -> LedgerMetadata:
+        ledger_id, _ = await store.ledgers.create(metadata, creator_token=1)
+        ledgers: Any = Ledgers(store, between)
+        taken = await claim_ledger(ledgers, ledger_id, password)
+        assert taken == await store.ledgers.read(ledger_id)
+        return taken.value
 
-    return asyncio.run(run())
+    return in_store(uri, run)
 
 
 def test_the_claim_removes_the_marker_and_nothing_else(uri: str) -> None:

@@ -22,6 +22,7 @@ from bkctl.operations.ledgers.unterminated_lines import UNTERMINATED_LINES_KEY, 
 from bkctl.types import BookieId, DigestType, LedgerId
 from tests.support.polling import eventually_async
 from tests.unit.cli.conftest import Bkctl
+from tests.unit.cli.metadata_fixtures import in_store
 from tests.unit.cli.results import items
 from tests.unit.cli.terminal_output import four_bookies
 from tests.unit.client.fake_cluster import FakeCluster
@@ -101,15 +102,13 @@ def test_fewer_replicas_than_usual_are_reported(bkctl: Bkctl, uri: str, there: i
     """As right after an outage that ended the sessions of bookies."""
     bookies = [BookieId(f"b{n}:3181") for n in (1, 2, 3)]
 
-    async def register() -> None:
-        store = await MetadataStore.open(uri)
+    async def register(store: MetadataStore) -> None:
         for bookie_id in bookies:
             await store.cookies.create(bookie_id, make_cookie(bookie_id, ["/j"], ["/l"], None))
         for bookie_id in bookies[:there]:
             await store.tree.create(f"{store.root}/available/{bookie_id}", parents=True)
-        await store.close()
 
-    asyncio.run(register())
+    in_store(uri, register)
     told = "only 2 of 3 bookies are writable, so the ensemble size is 2, and each entry gets 2 replicas"
     made = bkctl("ledger", "create", "-u", uri, "--quiet")
     assert (made.code, told in made.err) == (0, there < 3)

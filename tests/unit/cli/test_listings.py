@@ -1,7 +1,6 @@
 """All commands agree about a bookie that changes its mode, and about a corrupt under-replication marker."""
 
 import asyncio
-from contextlib import asynccontextmanager
 
 import pytest
 
@@ -10,35 +9,18 @@ from bkctl.config.bookie import BookieSettings
 from bkctl.errors import CorruptDataError, RefusedError
 from bkctl.formats.underreplication import ledger_path
 from bkctl.metadata.registration import RegistrationClient
-from bkctl.metadata.store import MetadataStore
 from bkctl.operations.bookies.common import registered_bookies
 from bkctl.operations.bookies.expand import plan_expansion
+from tests.unit.cli.metadata_fixtures import in_store, open_store
 
 BOOKIE = "127.0.0.1:1"
-
-
-@asynccontextmanager
-async def _open_store(uri):
-    store = await MetadataStore.open(uri)
-    try:
-        yield store
-    finally:
-        await store.close()
-
-
-def _with_store(uri, work):
-    async def run():
-        async with _open_store(uri) as store:
-            return await work(store)
-
-    return asyncio.run(run())
 
 
 @pytest.fixture(params=[("readonly", "writable"), ("writable", "readonly")], ids="-to-".join)
 def changing(request, uri, monkeypatch):
     """Return the URI of a cluster whose bookie changes its mode after the first listing."""
-    _with_store(uri, lambda store: store.tree.create(f"{store.root}/cookies/{BOOKIE}", parents=True))
-    monkeypatch.setattr(decommission, "metadata_store", _open_store)
+    in_store(uri, lambda store: store.tree.create(f"{store.root}/cookies/{BOOKIE}", parents=True))
+    monkeypatch.setattr(decommission, "metadata_store", open_store)
     modes = iter(request.param)
     for mode in request.param:
 
@@ -57,7 +39,7 @@ def test_cookie_delete_sees_a_bookie_that_changes_its_mode(bkctl, changing):
 
 def test_expand_sees_a_bookie_that_changes_its_mode(changing):
     with pytest.raises(RefusedError, match="is registered and running"):
-        _with_store(changing, lambda store: plan_expansion(store, BOOKIE, BookieSettings()))
+        in_store(changing, lambda store: plan_expansion(store, BOOKIE, BookieSettings()))
 
 
 def test_the_decommission_prompt_sees_a_bookie_that_changes_its_mode(changing):
@@ -65,7 +47,7 @@ def test_the_decommission_prompt_sees_a_bookie_that_changes_its_mode(changing):
 
 
 def test_operations_see_a_bookie_that_changes_its_mode(changing):
-    assert _with_store(changing, registered_bookies) == {BOOKIE}
+    assert in_store(changing, registered_bookies) == {BOOKIE}
 
 
 @pytest.fixture
@@ -77,7 +59,7 @@ def marked(uri):
             await store.underreplication.add_missing(ledger_id, [f"b{ledger_id}"], 1)
         await store.tree.set(ledger_path(store.root, 2), b"\xff", -1)
 
-    _with_store(uri, mark)
+    in_store(uri, mark)
     return uri
 
 
@@ -94,6 +76,6 @@ def test_a_filter_does_not_hide_a_corrupt_marker(marked):
     async def scan(store):
         return {i: marker async for i, marker in store.underreplication.scan_markers(missing="b3")}
 
-    found = _with_store(marked, scan)
+    found = in_store(marked, scan)
     assert list(found) == [2, 3]
     assert isinstance(found[2], CorruptDataError)

@@ -1,6 +1,5 @@
 """No command acts on a key that is missing because a shard of Oxia is older or empty."""
 
-import asyncio
 import json
 from unittest.mock import AsyncMock, Mock
 
@@ -9,13 +8,13 @@ import pytest
 from bkctl.autorecovery.auditor.bookie_check import BookieCheck
 from bkctl.errors import BookieStartError, RefusedError
 from bkctl.metadata.generations import Generations
-from bkctl.metadata.store import MetadataStore
 from bkctl.monitoring.sources.live import LiveSource
 from bkctl.server.environment import Environment
 from bkctl.server.start_stop import start_bookie
 from bkctl.storage.fs import OsFs
 from tests.support.embedded_bookie import settings_for
 from tests.support.oxia_server import OxiaServer
+from tests.unit.cli.metadata_fixtures import in_store
 from tests.unit.inspection.scripted_cluster import scripted_cluster
 
 pytestmark = [pytest.mark.fault("F80"), pytest.mark.system]  # Oxia's test double is expensive
@@ -35,14 +34,7 @@ class Site:
         self.raise_generation()  # one generation less can look like an interrupted increment
 
     def on_store(self, action):
-        async def run():
-            store = await MetadataStore.open(self.uri, session_timeout_ms=60_000)
-            try:
-                return await action(store)
-            finally:
-                await store.close()
-
-        return asyncio.run(run())
+        return in_store(self.uri, action, session_timeout_ms=60_000)
 
     def raise_generation(self):
         async def action(store):

@@ -1,6 +1,5 @@
 """With every driver, a bookie's rejection of an older store blocks only the dangerous operations."""
 
-import asyncio
 import itertools
 from contextlib import ExitStack
 from unittest.mock import AsyncMock, Mock
@@ -10,12 +9,12 @@ import pytest
 from bkctl.autorecovery.auditor.bookie_check import BookieCheck
 from bkctl.errors import BookieStartError
 from bkctl.metadata.generations import Generations
-from bkctl.metadata.store import MetadataStore
 from bkctl.server.environment import Environment
 from bkctl.server.start_stop import start_bookie
 from bkctl.storage.fs import OsFs
 from tests.support.embedded_bookie import settings_for
 from tests.support.oxia_server import OxiaServer
+from tests.unit.cli.metadata_fixtures import in_store
 from tests.unit.inspection.scripted_cluster import scripted_cluster
 
 pytestmark = pytest.mark.fault("F61")
@@ -55,14 +54,7 @@ class Site:
             )
 
     def on_store(self, action):
-        async def run():
-            store = await MetadataStore.open(self.uri, session_timeout_ms=60_000)
-            try:
-                return await action(store)
-            finally:
-                await store.close()
-
-        return asyncio.run(run())
+        return in_store(self.uri, action, session_timeout_ms=60_000)
 
     def start_and_stop(self, name):
         async def run(store):

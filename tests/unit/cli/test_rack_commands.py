@@ -1,6 +1,5 @@
 """`bkctl rack`: the mapping as Pulsar writes it, and the ledgers that break it."""
 
-import asyncio
 import json
 from collections.abc import Sequence
 from typing import Any
@@ -11,54 +10,43 @@ from bkctl.formats.rack_map import RACK_MAP_PATH
 from bkctl.metadata.store import MetadataStore
 from bkctl.types import BookieId, EntryId, LedgerId, LedgerMetadata, MetadataState, Segment
 from tests.unit.cli.conftest import Bkctl
+from tests.unit.cli.metadata_fixtures import in_store
 from tests.unit.cli.results import items
 
 
 def mapping(uri: str, data: bytes | None = None) -> Any:
     """What the store has; `data` is written first."""
 
-    async def ask() -> bytes:
-        store = await MetadataStore.open(uri)
-        try:
-            if data is not None:
-                await store.tree.create(RACK_MAP_PATH, data)
-            return (await store.tree.get(RACK_MAP_PATH)).data
-        finally:
-            await store.close()
+    async def ask(store: MetadataStore) -> bytes:
+        if data is not None:
+            await store.tree.create(RACK_MAP_PATH, data)
+        return (await store.tree.get(RACK_MAP_PATH)).data
 
-    return json.loads(asyncio.run(ask()))
+    return json.loads(in_store(uri, ask))
 
 
 def make_ledgers(uri: str, *ledgers: Sequence[Segment], damaged: int | None = None) -> None:
     """Closed at entry 9, with write quorum 2."""
 
-    async def make() -> None:
-        store = await MetadataStore.open(uri)
-        try:
-            for ledger_id, segments in enumerate(ledgers):
-                size = len(segments[0].ensemble)
-                metadata = LedgerMetadata(
-                    size, min(2, size), 1, tuple(segments), MetadataState.CLOSED, 10, EntryId(9)
-                )
-                await store.ledgers.create(metadata, LedgerId(ledger_id), creator_token=1)
-            if damaged is not None:
-                await store.tree.set(store.ledgers._path(LedgerId(damaged)), b"what", -1)
-        finally:
-            await store.close()
+    async def make(store: MetadataStore) -> None:
+        for ledger_id, segments in enumerate(ledgers):
+            size = len(segments[0].ensemble)
+            metadata = LedgerMetadata(
+                size, min(2, size), 1, tuple(segments), MetadataState.CLOSED, 10, EntryId(9)
+            )
+            await store.ledgers.create(metadata, LedgerId(ledger_id), creator_token=1)
+        if damaged is not None:
+            await store.tree.set(store.ledgers._path(LedgerId(damaged)), b"what", -1)
 
-    asyncio.run(make())
+    in_store(uri, make)
 
 
 def add_bookies(uri: str, *bookie_ids: str) -> None:
-    async def add() -> None:
-        store = await MetadataStore.open(uri)
-        try:
-            for bookie_id in bookie_ids:
-                await store.tree.create(f"{store.root}/available/{bookie_id}", parents=True)
-        finally:
-            await store.close()
+    async def add(store: MetadataStore) -> None:
+        for bookie_id in bookie_ids:
+            await store.tree.create(f"{store.root}/available/{bookie_id}", parents=True)
 
-    asyncio.run(add())
+    in_store(uri, add)
 
 
 def segment(first: int, *bookies: str) -> Segment:
