@@ -10,6 +10,8 @@ import pytest
 from tests.support.bookie_process import bkctl
 from tests.support.cluster import Cluster
 
+ONE_REPLICA = ["-E", "1", "-Q", "1", "-A", "1"]
+
 
 def refused_start(tmp_path: Path, *arguments: str) -> tuple[int, str]:
     """Start a bookie that must fail, and return its exit code and the last line of stderr."""
@@ -20,8 +22,7 @@ def refused_start(tmp_path: Path, *arguments: str) -> tuple[int, str]:
     return done.returncode, done.stderr.decode().splitlines()[-1]
 
 
-def test_a_bookie_says_in_one_line_why_it_does_not_start(tmp_path: Path) -> None:
-    uri = f"sqlite://{tmp_path}/metadata.db"
+def test_a_bookie_says_in_one_line_why_it_does_not_start(tmp_path: Path, uri: str) -> None:
     assert bkctl("cluster", "init", "-u", uri).returncode == 0
     here = ["-u", uri, "--advertised-address", "127.0.0.1", "--bookie-id", "b"]
 
@@ -48,14 +49,12 @@ def test_a_bookie_says_in_one_line_why_it_does_not_start(tmp_path: Path) -> None
     assert (code, str(tmp_path / "file") in line) == (5, True)
 
 
-def test_an_unknown_key_is_a_warning_and_the_bookie_serves(tmp_path: Path) -> None:
-    uri = f"sqlite://{tmp_path}/metadata.db"
+def test_an_unknown_key_is_a_warning_and_the_bookie_serves(tmp_path: Path, uri: str) -> None:
     with Cluster(tmp_path, 1, ["jornalMaxSizeMB=1"], uri=uri) as (bookie,):
         assert "did you mean journalMaxSizeMB?" in bookie.log.read_text()
 
 
-def test_directories_of_another_bookie_are_refused_and_unharmed(tmp_path: Path) -> None:
-    uri = f"sqlite://{tmp_path}/metadata.db"
+def test_directories_of_another_bookie_are_refused_and_unharmed(tmp_path: Path, uri: str) -> None:
     with Cluster(tmp_path, 2, uri=uri) as cluster:
         one, two = cluster
         one.stop()
@@ -71,8 +70,7 @@ def test_directories_of_another_bookie_are_refused_and_unharmed(tmp_path: Path) 
 
 
 @pytest.mark.fault("F35", "F37")
-def test_garbage_on_the_wire_harms_no_other_client(tmp_path: Path) -> None:
-    uri = f"sqlite://{tmp_path}/metadata.db"
+def test_garbage_on_the_wire_harms_no_other_client(tmp_path: Path, uri: str) -> None:
     with Cluster(tmp_path, 1, uri=uri) as (bookie,):
         host, port = bookie.address.rsplit(":", 1)
         over = struct.pack(">i", 1 << 30)
@@ -92,20 +90,17 @@ def test_garbage_on_the_wire_harms_no_other_client(tmp_path: Path) -> None:
                     pass
         with socket.create_connection((host, int(port)), timeout=60) as peer:
             peer.sendall(b"\x0a" * 64)  # looks like the start of a 160 MiB request
-            shape = ["-E", "1", "-Q", "1", "-A", "1"]
-            written = bkctl("ledger", "write", "-u", uri, *shape, "-o", "name", stdin=b"still\nthere\n")
+            written = bkctl("ledger", "write", "-u", uri, *ONE_REPLICA, "-o", "name", stdin=b"still\nthere\n")
             assert written.returncode == 0, written.stderr
             ledger_id = written.stdout.decode().strip()
             assert bkctl("ledger", "read", "-u", uri, ledger_id, "--raw").stdout == b"still\nthere\n"
 
 
-def test_an_entry_over_the_maximum_is_refused_by_the_client(tmp_path: Path) -> None:
-    uri = f"sqlite://{tmp_path}/metadata.db"
+def test_an_entry_over_the_maximum_is_refused_by_the_client(tmp_path: Path, uri: str) -> None:
     with Cluster(tmp_path, 1, uri=uri):
-        shape = ["-E", "1", "-Q", "1", "-A", "1"]
         large = tmp_path / "large"
         large.write_bytes(b"x" * (6 << 20))
-        done = bkctl("ledger", "write", "-u", uri, *shape, "--entry-per", "file", str(large))
+        done = bkctl("ledger", "write", "-u", uri, *ONE_REPLICA, "--entry-per", "file", str(large))
         assert done.returncode == 2
         assert b"the maximum entry size" in done.stderr
 
@@ -115,8 +110,7 @@ def test_a_metadata_file_that_vanishes_is_lost_not_empty(tmp_path: Path) -> None
     uri = f"sqlite://{tmp_path}/store/metadata.db"
     (tmp_path / "store").mkdir()
     with Cluster(tmp_path, 1, uri=uri) as (bookie,):
-        shape = ["-E", "1", "-Q", "1", "-A", "1"]
-        assert bkctl("ledger", "write", "-u", uri, *shape, stdin=b"kept\n").returncode == 0
+        assert bkctl("ledger", "write", "-u", uri, *ONE_REPLICA, stdin=b"kept\n").returncode == 0
         moved = tmp_path / "moved"
         shutil.move(tmp_path / "store", moved)
         done = bkctl("ledger", "list", "-u", uri)

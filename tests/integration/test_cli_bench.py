@@ -33,16 +33,12 @@ def result_keys(rate: str, cpu: str) -> list[str]:
     return [*(key.format(rate=rate) for key in RESULT), cpu]
 
 
-@pytest.fixture(scope="module")
-def bkctl(local_cluster: CommandLine) -> CommandLine:
-    return local_cluster
-
-
-@pytest.fixture(autouse=True)
-def _nothing_stays_behind(bkctl: CommandLine) -> Iterator[None]:
-    yield
-    bkctl.end_all()
-    assert bkctl.items("ledger", "list") == []
+@pytest.fixture
+def bkctl(local_cluster: CommandLine) -> Iterator[CommandLine]:
+    """Yield the shared cluster, and check that the test leaves no ledger in it."""
+    yield local_cluster
+    local_cluster.end_all()
+    assert local_cluster.items("ledger", "list") == []
 
 
 def test_writes_at_a_rate_over_ledgers_have_stable_keys(bkctl: CommandLine, tmp_path: Path) -> None:

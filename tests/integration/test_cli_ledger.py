@@ -17,15 +17,10 @@ from tests.support.timeouts import connect_client
 from tests.support.writers import kill_writer
 
 
-@pytest.fixture(scope="module")
-def bkctl(local_cluster: CommandLine) -> CommandLine:
-    return local_cluster
-
-
-@pytest.fixture(autouse=True)
-def _no_process_outlives_its_test(bkctl: CommandLine) -> Iterator[None]:
-    yield
-    bkctl.end_all()
+@pytest.fixture
+def bkctl(local_cluster: CommandLine) -> Iterator[CommandLine]:
+    yield local_cluster
+    local_cluster.end_all()
 
 
 def written(bkctl: CommandLine, data: bytes, *arguments: str) -> str:

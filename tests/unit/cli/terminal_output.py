@@ -1,5 +1,6 @@
 """Fixtures that run commands as on a terminal of 80 columns."""
 
+import io
 import sys
 from collections.abc import Callable, Iterator
 from types import SimpleNamespace
@@ -11,6 +12,13 @@ from tests.unit.cli.small_cluster import StoringBookie
 from tests.unit.inspection.scripted_cluster import ScriptedCluster
 
 WIDTH = 80
+
+
+class Terminal(io.StringIO):
+    encoding = "utf-8"
+
+    def isatty(self) -> bool:
+        return True
 
 
 @pytest.fixture

@@ -17,8 +17,7 @@ def conf(tmp_path, uri):
 def test_commands_present_the_token_of_the_file(bkctl, tmp_path, uri, conf, monkeypatch):
     (tmp_path / "token").write_text("t" * 32)
     (tmp_path / "tokens").write_text(f"operator: {'t' * 32}")
-    bookie = ThreadedBookie(uri, tmp_path, **{"bkctl.adminTokens": str(tmp_path / "tokens")})
-    try:
+    with ThreadedBookie(uri, tmp_path, **{"bkctl.adminTokens": str(tmp_path / "tokens")}):
         assert bkctl("bookie", "flush", "bookie-1", "-c", str(conf)).code == 5
         conf.write_text(f"{conf.read_text()}bkctl.adminToken={tmp_path}/token\n")
         for line in ("bookie flush bookie-1", "gc status bookie-1", "disk list", "ledger list", "health"):
@@ -29,8 +28,6 @@ def test_commands_present_the_token_of_the_file(bkctl, tmp_path, uri, conf, monk
             for result in results:
                 assert "1 rw" in result.err if line == "health" else result.code == 0, result
                 assert "BOOKIE_UNCHECKED" not in result.out
-    finally:
-        bookie.end()
 
 
 def test_the_option_precedes_a_context_and_the_variable_follows_it(bkctl, tmp_path, uri, conf, monkeypatch):

@@ -214,8 +214,7 @@ def test_an_earlier_release_is_described_correctly_and_needs_a_restart(bkctl, ur
 
     monkeypatch.setattr(AdminService, "describe", describe_as_before)
     monkeypatch.setattr(AdminService, "reload_config", reject)
-    bookie = ThreadedBookie(uri, tmp_path)
-    try:
+    with ThreadedBookie(uri, tmp_path):
         keys = "compactionRate", "gcWaitTime", "dbStorage_readAheadCacheMaxSizeMb"
         rows = run(bkctl, 0, "get", *keys, "--bookie", "bookie-1", "-u", uri)
         assert [row["value"] for row in rows] == ["auto", "600000", "64"]
@@ -225,8 +224,6 @@ def test_an_earlier_release_is_described_correctly_and_needs_a_restart(bkctl, ur
             "0.6.0, which reads its settings only"
             in bkctl("bookie", "config", "reload", "--all", "-u", uri).err
         )
-    finally:
-        bookie.end()
 
 
 def test_set_changes_only_a_line_that_overrides_the_included_one(bkctl: Bkctl, conf: Path) -> None:

@@ -25,9 +25,8 @@ from tests.unit.cli.threaded_bookie import ThreadedBookie
 
 @pytest.fixture
 def bookie(uri: str, tmp_path: Path) -> Iterator[ThreadedBookie]:
-    running = ThreadedBookie(uri, tmp_path / "bookie")
-    yield running
-    running.end()
+    with ThreadedBookie(uri, tmp_path / "bookie") as running:
+        yield running
 
 
 def times(row: dict[str, Any]) -> dict[str, float]:
@@ -281,14 +280,11 @@ def test_an_entry_that_comes_back_different_is_not_ready(
 def test_the_write_goes_to_this_bookie_though_others_would_take_it(
     uri: str, tmp_path: Path, probe: Probe, bookie: ThreadedBookie
 ) -> None:
-    other = ThreadedBookie(uri, tmp_path / "other", bookieId="bookie-2")
-    try:
+    with ThreadedBookie(uri, tmp_path / "other", bookieId="bookie-2"):
         bookie.call(bookie.server.mode.set_read_only(True))
         row = item(probe("bookie-1", "--write"), 10)
         assert "read-only" in row["reason"]
         assert item(probe("bookie-2", "--write"))["state"] == "ok"
-    finally:
-        other.end()
 
 
 # -- ping -----------------------------------------------------------------------------------------

@@ -35,6 +35,7 @@ from tests.support.forking.process import path_with_bkctl, run_bkctl
 from tests.support.sweeps import sweep
 from tests.unit.cli.changing_fixtures import cluster, prepare_command  # noqa: F401 # a fixture
 from tests.unit.cli.declared_traits import NODES
+from tests.unit.cli.terminal_output import Terminal
 
 OPTIONS = ("-u", "-C", "-c")
 DEFAULTS = ("BKCTL_METADATA_URI", "BKCTL_CONTEXT", "current", "BOOKIE_CONF")
@@ -340,11 +341,6 @@ def test_a_child_has_its_parents_credentials_and_mode_and_ignores_local_modules(
     child = child_bkctl(["context", "show", "-o", "csv"], parent)
     shown = subprocess.check_output(child.arguments, env=child.environment, cwd=tmp_path, text=True)
     assert f"gone,false,{parent.metadata_uri},true,{parent.client_conf}".lower() in shown.lower()
-
-
-class Terminal(io.StringIO):
-    def isatty(self):
-        return True
 
 
 @pytest.mark.parametrize(

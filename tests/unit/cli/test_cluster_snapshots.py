@@ -16,17 +16,15 @@ from bkctl.monitoring.recording import Recorder
 from bkctl.monitoring.snapshot import BookieState, GcStatistics, Replication, Space
 from bkctl.types import LedgerId, MetadataState
 from tests.unit.cli.conftest import Bkctl
-from tests.unit.cli.fake_cluster import FakeMonitoredCluster, put_in_place
+from tests.unit.cli.fake_cluster import FakeMonitoredCluster
+from tests.unit.cli.health_fixtures import cluster
 from tests.unit.cli.results import items_of_kind
 from tests.unit.monitoring.fake_source import GIB, START_MS, TIB, FakeClock, FakeSource, bookie_id, ledger
 
+__all__ = ["cluster"]  # fixtures
+
 ONE, TWO, THREE = bookie_id(0), bookie_id(1), bookie_id(2)
 DAY_MS = 86_400_000
-
-
-@pytest.fixture
-def cluster(monkeypatch: pytest.MonkeyPatch, _own_configuration: None) -> FakeMonitoredCluster:
-    return put_in_place(monkeypatch)
 
 
 def pause_gc(cluster: FakeMonitoredCluster, *reasons: str) -> None:

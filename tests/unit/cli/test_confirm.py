@@ -1,6 +1,5 @@
 """Risky changes need confirmation, and no command prompts without a terminal."""
 
-import io
 from collections.abc import Callable, Iterator
 
 import click
@@ -10,14 +9,9 @@ from bkctl.cli import confirm
 from bkctl.cli.options import GlobalOptions
 from bkctl.cli.traits import Traits
 from bkctl.errors import RefusedError
+from tests.unit.cli.terminal_output import Terminal
 
-
-class Keyboard(io.StringIO):
-    def isatty(self) -> bool:
-        return True
-
-
-Typed = Callable[[str], Keyboard]
+Typed = Callable[[str], Terminal]
 
 
 @pytest.fixture
@@ -31,10 +25,10 @@ def options() -> Iterator[GlobalOptions]:
 def typed(monkeypatch: pytest.MonkeyPatch) -> Typed:
     """Puts the process on a terminal where `text` is typed; the keyboard."""
 
-    def at_terminal(text: str) -> Keyboard:
-        keyboard = Keyboard(text)
+    def at_terminal(text: str) -> Terminal:
+        keyboard = Terminal(text)
         monkeypatch.setattr("sys.stdin", keyboard)
-        monkeypatch.setattr("sys.stderr", Keyboard())
+        monkeypatch.setattr("sys.stderr", Terminal())
         return keyboard
 
     return at_terminal

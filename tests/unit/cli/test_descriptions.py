@@ -107,15 +107,12 @@ def test_only_scripts_get_a_column_for_hex_payloads(bkctl, terminal, four_bookie
 
 def test_scripts_get_the_sizes_of_disks_only_on_request(bkctl, terminal, uri, tmp_path, monkeypatch):
     monkeypatch.setenv("BKCTL_METADATA_URI", uri)
-    bookie = ThreadedBookie(uri, tmp_path)
-    try:
+    with ThreadedBookie(uri, tmp_path) as bookie:
         eventually(lambda: bookie.server.mode.policy.reports)
         for form in "table", "wide", "csv", "json", "yaml":
             assert "free" not in bkctl("disk", "list", "-o", form).out.lower()
         asked = bkctl("disk", "list", "--filter", "free>1", "--columns", "total", "-o", "jsonl")
         assert json.loads(asked.out)["total_bytes"] > 0
-    finally:
-        bookie.end()
     lost = terminal("bookie", "show", "bookie-1").out
     assert "lost (not registered)" in lost
     assert f"ledger dirs   {tmp_path}/ledgers\n" in lost

@@ -22,9 +22,8 @@ def _in_clear_again() -> Iterator[None]:
 @pytest.fixture
 def bookie(uri: str, tmp_path: Path) -> Iterator[ThreadedBookie]:
     texts = authority().write_pem(tmp_path / "bookie-keys", days=20, began_days_ago=300)
-    running = ThreadedBookie(uri, tmp_path / "bookie", **texts, **{"bkctl.tlsRequired": "true"})
-    yield running
-    running.end()
+    with ThreadedBookie(uri, tmp_path / "bookie", **texts, **{"bkctl.tlsRequired": "true"}) as running:
+        yield running
 
 
 def client_conf(tmp_path: Path, **settings: str) -> Path:
@@ -94,16 +93,13 @@ def test_doctor_checks_whether_bookies_serve_a_client_without_tls(
     texts = authority().write_pem(tmp_path / "keys") | {"bkctl.tlsRequired": str(required).lower()}
     conf = tmp_path / "bk_server.conf"
     conf.write_text(f"metadataServiceUri={uri}\nadvertisedAddress=127.0.0.1\nallowLoopback=true\n")
-    running = ThreadedBookie(uri, tmp_path / "bookie", **texts)
-    try:
+    with ThreadedBookie(uri, tmp_path / "bookie", **texts):
         for source, remedy in ((("-u", uri), "--ca authority.pem"), (("-c", str(conf)), "tlsKeyStore")):
             disabled, plaintext = items(bkctl("doctor", "tls", *source, "-o", "json"), 10 if required else 0)
             assert "TLS is off" in disabled["detail"]
             assert (plaintext["subject"], plaintext["state"]) == ("bookie-1", "problem" if required else "ok")
             assert plaintext["detail"].startswith("EUA: the bookie requires TLS") == required
             assert (remedy in (plaintext["fix"] or "")) == required
-    finally:
-        running.end()
 
 
 @pytest.mark.parametrize("fault", ["hostname_mismatch", "own_certificate"])

@@ -13,20 +13,18 @@ from bkctl.monitoring.snapshot import BookieState, Replication
 from bkctl.runtime.timestamps import iso_time
 from bkctl.types import LedgerId, MetadataState
 from tests.unit.cli.conftest import Bkctl
-from tests.unit.cli.fake_cluster import FakeMonitoredCluster, put_in_place
+from tests.unit.cli.fake_cluster import FakeMonitoredCluster
+from tests.unit.cli.health_fixtures import cluster
 from tests.unit.cli.metadata_fixtures import create_ledgers
 from tests.unit.cli.results import items_of_kind
 from tests.unit.monitoring.fake_source import bookie_id, ledger
 from tests.unit.tui.recorded import record
 
+__all__ = ["cluster"]  # fixtures
+
 ONE, TWO = bookie_id(0), bookie_id(1)
 DETAILS = ("user", "host", "reason", "result")
 FOLLOW = ("events", "--follow", "--refresh", "0.5", "-o", "jsonl")
-
-
-@pytest.fixture
-def cluster(monkeypatch: pytest.MonkeyPatch, _own_configuration: None) -> FakeMonitoredCluster:
-    return put_in_place(monkeypatch)
 
 
 def told(bkctl: Bkctl, *arguments: str) -> list[dict[str, Any]]:

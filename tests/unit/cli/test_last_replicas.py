@@ -33,11 +33,8 @@ def conf(uri, tmp_path):
     """Return the configuration of a stopped bookie, which has the only replica of ledger 7."""
     (entry := tmp_path / "ledgers/current/0.log").parent.mkdir(parents=True)
     entry.write_text("entry")
-    bookie = ThreadedBookie(uri, tmp_path / "running", bookieId="b")
-    try:
+    with ThreadedBookie(uri, tmp_path / "running", bookieId="b"):
         assert main(["ledger", "write", "--id", "7", "--entry-per", "file", str(entry), "-u", uri]) == 0
-    finally:
-        bookie.end()
     settings = {
         "metadataServiceUri": uri,
         "bookieId": "b",

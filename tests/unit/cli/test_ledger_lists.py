@@ -26,9 +26,8 @@ def _selected(uri: str, monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.fixture
 def bookie(uri: str, tmp_path: Path) -> Iterator[None]:
-    running = ThreadedBookie(uri, tmp_path / "bookie")
-    yield
-    running.end()
+    with ThreadedBookie(uri, tmp_path / "bookie"):
+        yield
 
 
 def give(monkeypatch: pytest.MonkeyPatch, text: str) -> None:

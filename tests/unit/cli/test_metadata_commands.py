@@ -346,11 +346,8 @@ def test_bookie_format_deletes_nothing_that_a_process_has_open(
 def test_bookie_format_refuses_at_once_while_the_bookie_responds(
     bkctl: Bkctl, uri: str, tmp_path: Path
 ) -> None:
-    bookie = ThreadedBookie(uri, tmp_path / "running", bookieId="b")
-    try:
+    with ThreadedBookie(uri, tmp_path / "running", bookieId="b"):
         result = bkctl("bookie", "format", *init(uri, tmp_path, "--bookie-id", "b", "--confirm", "b"))
-    finally:
-        bookie.end()
     assert result.code == 4
     assert result.err.splitlines()[1:] == ["bkctl: bookie b is registered and running; stop it first"]
 

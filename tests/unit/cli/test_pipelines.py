@@ -30,9 +30,8 @@ FOLLOW = ("log", "tail", "-f", "jobs", "--subscriber", "me", "--raw")
 @pytest.fixture(autouse=True)
 def _cluster(uri: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     monkeypatch.setenv("BKCTL_METADATA_URI", uri)
-    bookie = ThreadedBookie(uri, tmp_path / "bookie")
-    yield
-    bookie.end()
+    with ThreadedBookie(uri, tmp_path / "bookie"):
+        yield
 
 
 @pytest.fixture

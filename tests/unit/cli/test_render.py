@@ -14,6 +14,7 @@ from bkctl.cli.shared.ledger_rows import LEDGER_COLUMNS, ledger_row
 from bkctl.errors import BadInputError
 from bkctl.runtime.text import format_bytes
 from bkctl.types import EntryId, LedgerId, LedgerMetadata, MetadataState
+from tests.unit.cli.terminal_output import Terminal
 
 COLUMNS = [
     Column("ledger_id"),
@@ -26,13 +27,6 @@ ROWS: list[dict[str, Any]] = [
     {"ledger_id": 10, "state": "OPEN", "length": None, "segments": []},
     {"ledger_id": 9, "state": "CLOSED", "length": 5, "segments": ["c"]},
 ]
-
-
-class Terminal(io.StringIO):
-    encoding = "utf-8"
-
-    def isatty(self) -> bool:
-        return True
 
 
 def shown(rows: list[dict[str, Any]], stream: io.StringIO | None = None, **options: Any) -> str:

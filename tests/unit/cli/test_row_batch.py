@@ -18,18 +18,12 @@ from bkctl.errors import CorruptDataError
 from bkctl.formats.dlsn import Dlsn
 from bkctl.streams.reader_state import LogRecord
 from tests.support.sweeps import sweep
+from tests.unit.cli.terminal_output import Terminal
 
 CHARACTERS = '"\\/%,{} !#[]~\0\b\t\n\f\r\x1b\x1f\x7f\x80é\u07ff\u0800\u2028\uffff\U00010000😀\U0010ffff'
 INTEGERS = [0, -1, 9, 10, 2**63 - 1, -(2**63), 2**63, -(2**63) - 1, 10**30]
 OTHERS = [None, True, False, 0.1, -0.0, float("inf"), float("nan"), "a\udc80", Output.CSV, [], (1, "é")]
 KEYS = ["id", "text", '%"é', "other"]
-
-
-class Terminal(io.StringIO):
-    encoding = "utf-8"
-
-    def isatty(self):
-        return True
 
 
 def plain_json(value):

@@ -82,10 +82,7 @@ def test_the_library_controls_a_scrub(uri: str, pair: list[ThreadedBookie]) -> N
 
 
 def test_a_bookie_with_scrubbing_disabled_reports_that(bkctl: Bkctl, uri: str, tmp_path: Path) -> None:
-    bookie = ThreadedBookie(uri, tmp_path / "bookie", peers=True, **{"bkctl.scrubEnabled": "false"})
-    try:
+    with ThreadedBookie(uri, tmp_path / "bookie", peers=True, **{"bkctl.scrubEnabled": "false"}):
         assert items(bkctl("scrub", "status", "-u", uri, "-o", "json"))[0]["state"] == "disabled"
         refused = bkctl("scrub", "start", "bookie-1", "-u", uri)
         assert (refused.code, "bkctl.scrubEnabled=true" in refused.err) == (4, True)
-    finally:
-        bookie.end()

@@ -15,11 +15,6 @@ from tests.unit.offline.bookie_disks import flip, untouched
 pytestmark = pytest.mark.system  # the new spellings of these commands are in `make test`
 
 
-@pytest.fixture(autouse=True)
-def _no_configuration(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.delenv("BOOKIE_CONF", raising=False)
-
-
 @pytest.fixture
 def home(tmp_path: Path) -> Path:
     """A bookie of Apache BookKeeper with 19 ledgers and 715 entries in RocksDB, and its configuration."""

@@ -14,11 +14,6 @@ from tests.unit.cli.metadata_fixtures import create_ledgers, registered_bookies
 pytestmark = [pytest.mark.system, pytest.mark.usefixtures("reachable_bookies")]
 
 
-@pytest.fixture(autouse=True)
-def _no_configuration(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.delenv("BOOKIE_CONF", raising=False)
-
-
 def said(bkctl: Bkctl, uri: str, *words: str, code: int = 0) -> list[str]:
     """The lines of stdout."""
     result = bkctl("shell", "--java-exit", *words, "-u", uri)

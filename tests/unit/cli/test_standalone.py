@@ -20,7 +20,6 @@ Started = list[BookieSettings]
 @pytest.fixture
 def home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     """The directory of the standalone bookie."""
-    monkeypatch.delenv("BOOKIE_CONF", raising=False)
     monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path / "my dätä"))
     return tmp_path / "my dätä/bkctl/standalone"
 

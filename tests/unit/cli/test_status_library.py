@@ -16,9 +16,8 @@ def bookie(bkctl, tmp_path, uri):
     (tmp_path / "tokens").write_text(f"operator: {'t' * 32}")
     (tmp_path / "client.conf").write_text(f"bkctl.adminToken={tmp_path}/token")
     assert bkctl("context", "add", "prod", uri, "--client-conf", str(tmp_path / "client.conf")).code == 0
-    running = ThreadedBookie(uri, tmp_path, **{"bkctl.adminTokens": str(tmp_path / "tokens")})
-    yield running
-    running.end()
+    with ThreadedBookie(uri, tmp_path, **{"bkctl.adminTokens": str(tmp_path / "tokens")}) as running:
+        yield running
 
 
 def items(bkctl, line):

@@ -10,11 +10,7 @@ import pytest
 from bkctl.cli.app import root_command
 from bkctl.cli.confirm import note
 from bkctl.cli.options import GlobalOptions
-
-
-class Terminal(io.StringIO):
-    def isatty(self):
-        return True
+from tests.unit.cli.terminal_output import Terminal
 
 
 def noted(monkeypatch, text, stream=Terminal, **options):

@@ -108,22 +108,21 @@ def test_bookies(check, bkctl, uri, monkeypatch):
     monkeypatch.setattr(OsFs, "total_bytes", lambda fs, path: 500 << 30)
     monkeypatch.setattr(disk_monitor, "_journal_bytes", lambda path: (2 << 30, 0))
     monkeypatch.setattr(space, "measure", lambda *_: space.FileBytes(index=3 << 30))
-    with tempfile.TemporaryDirectory(prefix="bk", dir="/tmp") as root:  # a path of constant length
-        bookie = ThreadedBookie(uri, Path(root), ledgerDirectories=f"{root}/1,{root}/2")
-        try:
-            eventually(lambda: all(worker.files.index for worker in bookie.server.collector._workers))
-            check(
-                "bookies",
-                "bookie list",
-                "bookie show bookie-1",
-                "disk list",
-                "bookie readonly on bookie-1",
-                "bookie readonly off bookie-1",
-                "autorecovery delay 5m",
-                "autorecovery list",
-            )
-        finally:
-            bookie.end()
+    with (
+        tempfile.TemporaryDirectory(prefix="bk", dir="/tmp") as root,  # a path of constant length
+        ThreadedBookie(uri, Path(root), ledgerDirectories=f"{root}/1,{root}/2") as bookie,
+    ):
+        eventually(lambda: all(worker.files.index for worker in bookie.server.collector._workers))
+        check(
+            "bookies",
+            "bookie list",
+            "bookie show bookie-1",
+            "disk list",
+            "bookie readonly on bookie-1",
+            "bookie readonly off bookie-1",
+            "autorecovery delay 5m",
+            "autorecovery list",
+        )
 
 
 def test_monitoring(check, monkeypatch):
