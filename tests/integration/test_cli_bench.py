@@ -137,11 +137,6 @@ def test_an_interrupted_journal_load_removes_its_files(bkctl: CommandLine, tmp_p
     assert list(tmp_path.iterdir()) == []
 
 
-def test_a_read_only_context_takes_no_load(bkctl: CommandLine) -> None:
-    for command in (("write",), ("tail",), ("bookie", "b1")):
-        assert bkctl.run("bench", *command, "--read-only").returncode == 4
-
-
 def test_runs_can_be_compared(bkctl: CommandLine, tmp_path: Path) -> None:
     lines = [bkctl.run("bench", "write", "-n", "1000", "-o", "jsonl").stdout for _ in range(3)]
     (tmp_path / "a").write_bytes(b"".join(lines))

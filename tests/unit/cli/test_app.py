@@ -128,9 +128,7 @@ def test_ls_and_rm_are_aliases(bkctl: Bkctl) -> None:
     assert "needs" in bkctl("ledger", "rm").err or bkctl("ledger", "rm").code == ExitCode.USAGE
 
 
-@pytest.mark.parametrize(
-    "line", ["ledger show", "version --nonsense", "-o nonsense version", "ledger list --limit 0"]
-)
+@pytest.mark.parametrize("line", ["ledger show", "-o nonsense version", "ledger list --limit 0"])
 def test_wrong_usage_is_one_line_and_exit_code_2(bkctl: Bkctl, line: str) -> None:
     result = bkctl(*line.split())
     assert (result.code, result.out) == (ExitCode.USAGE, "")

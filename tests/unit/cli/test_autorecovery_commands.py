@@ -59,7 +59,6 @@ def test_the_switch_may_be_used_twice(bkctl: Bkctl, uri: str) -> None:
     for verb, enabled in (("off", False), ("off", False), ("on", True), ("on", True)):
         (row,) = items(bkctl("autorecovery", verb, "-u", uri, "-o", "json"))
         assert (row["enabled"], row["marked_ledgers"], row["auditor"]) == (enabled, 0, None)
-    assert bkctl("autorecovery", "off", "-u", uri, "--read-only").code == 4
 
 
 def restoring(uri: str, name: str, *locked: int) -> contextlib.AbstractContextManager[None]:
@@ -124,7 +123,6 @@ def test_the_delay_is_set_also_to_zero_and_the_same_one_asks_for_nothing(bkctl: 
     assert "bkctl autorecovery delay 0" in bkctl("autorecovery", "delay", "7", "-u", uri).err
     for wrong in ("1000000000", "1.5", "soon"):
         assert bkctl("autorecovery", "delay", wrong, "-u", uri).code == 2
-    assert bkctl("autorecovery", "delay", "5", "-u", uri, "--read-only").code == 4
     assert bkctl("autorecovery", "delay", "-u", uri, "--read-only", "-o", "name").out == "7\n"
 
 

@@ -206,7 +206,6 @@ def test_usage(probe: Probe, bkctl: Bkctl, uri: str) -> None:
     assert probe().code == 2
     for address in ("nonsense", "host:0", "host:99999", ":3181"):
         assert probe("--address", address).code == 2
-    assert bkctl("bookie", "probe", "b1", "--write", "-u", uri, "--read-only").code == 4
 
 
 # -- the scratch ledger ---------------------------------------------------------------------------

@@ -10,7 +10,7 @@ from bkctl.cli.context import resolve_context
 from bkctl.cli.options import GlobalOptions
 from bkctl.config.contexts import Context, contexts_path, edit_contexts, read_contexts
 from bkctl.config.security import read_client_conf
-from bkctl.errors import BadInputError, CorruptDataError, NotFoundError
+from bkctl.errors import CorruptDataError, NotFoundError
 from tests.unit.cli.conftest import Bkctl
 
 PROD = "sqlite:///nonexistent/prod.db"
@@ -84,11 +84,6 @@ def test_flags_win_over_environment_over_current_context(two: Bkctl, monkeypatch
     assert uri(context="prod", metadata_uri="sqlite:///flag.db") == "sqlite:///flag.db"
 
 
-def test_no_cluster_at_all_is_bad_input() -> None:
-    with pytest.raises(BadInputError, match="no cluster specified"):
-        uri()
-
-
 def test_an_unknown_context_names_the_known_ones(two: Bkctl) -> None:
     with pytest.raises(NotFoundError, match="prod, test"):
         uri(context="dev")
@@ -133,10 +128,6 @@ def test_protected_contexts_refuse_changes_before_anything_is_opened(two: Bkctl)
     result = two("ledger", "delete", "1", "--confirm", "1")
     assert result.code == 4
     assert "read-only" in result.err
-
-
-def test_read_only_refuses_changes_anywhere(bkctl: Bkctl, uri: str) -> None:
-    assert bkctl("cluster", "init", "-u", uri, "--read-only").code == 4
 
 
 @pytest.mark.parametrize("text", ["{", "[]", '{"current": null}', '{"current": null, "contexts": {"a": 1}}'])

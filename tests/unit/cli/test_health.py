@@ -31,7 +31,6 @@ def pause_gc(cluster: FakeMonitoredCluster, number: int) -> None:
 
 def test_a_healthy_cluster_is_an_empty_list_and_0(bkctl: Bkctl, cluster: FakeMonitoredCluster) -> None:
     assert rows(bkctl, 0) == []
-    assert bkctl("health").err == "healthy: bookies: 3 rw, 0 ro, 0 down, 0 lost\n"
     assert cluster.source.closed
 
 

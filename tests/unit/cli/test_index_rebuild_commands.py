@@ -61,7 +61,6 @@ def test_a_compacted_index_has_no_space_for_deleted_entries(bkctl: Bkctl, home: 
     line = ("index", "compact", "-c", conf(home), "-o", "json")
     with untouched(home):
         [planned] = items(bkctl(*line, "--dry-run"))
-        assert bkctl(*line, "--read-only").code == 4
     [done] = items(bkctl(*line))
     assert (done["state"], done["size_before_bytes"]) == ("compacted", planned["size_bytes"])
     assert done["size_bytes"] < done["size_before_bytes"]

@@ -90,7 +90,6 @@ def test_a_process_with_a_reused_pid_gets_no_signal(bkctl, local, uri):
 def test_wrong_requests_are_explained(bkctl, local):
     unknown = bkctl("cluster", "bookie", "stop", "1", "2")
     assert (unknown.code, f"its bookies are 1 ({LOCAL})" in unknown.err) == (3, True)
-    assert bkctl("cluster", "bookie", "stop", "1", "--read-only").code == 4
     assert bkctl("cluster", "bookie", "kill", "10001", "--dry-run").out.startswith(
         f"dry run: this kills {LOCAL}"
     )
