@@ -120,7 +120,11 @@ def _follow_the_tutorial(laptop: Laptop) -> None:
     assert "RECOVERY_NEEDED" in laptop.run(f"ledger diagnose {ledger}", codes=(10,))
     laptop.run(f"ledger recover {ledger} --yes")
     assert tail.wait() == 0
-    assert laptop.run(f"ledger read {ledger} --raw") == "order 0\norder 1\n"
+    # A fence is complete once no ack quorum is left. The third bookie may thus still store the rejected add,
+    # and recovery keeps an entry that it finds, whether or not it was acknowledged.
+    entries = laptop.run(f"ledger read {ledger} --raw").splitlines()
+    assert entries in (["order 0", "order 1"], ["order 0", "order 1", "too late"])
+    assert ("too late" in tail.printed()) == ("too late" in entries), "the readers agree on the end"
     laptop.run(f"ledger verify {ledger}")
 
 
