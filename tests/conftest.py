@@ -32,6 +32,7 @@ pytest_plugins = [
     "tests.support.isolation",
     "tests.support.boundary",
     "tests.support.budget",
+    "tests.support.rerun",
 ]
 
 # A test run in the background of a shell ignores SIGINT, and so would the programs that it starts.

@@ -9,6 +9,7 @@ import shutil
 import subprocess
 import sys
 import tempfile
+import textwrap
 import time
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor, as_completed
@@ -16,6 +17,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import IO
 
+from tests.support.rerun import SUMMARY_VARIABLE
 from tests.support.sources import digest_of
 from tools.install import describe, provide
 from tools.prerequisites import NEEDS
@@ -61,6 +63,7 @@ class Result:
     outcome: Outcome
     seconds: float
     reason: str = ""
+    failed_tests: str = ""  # a line for each, which says whether it has failed twice
 
 
 def run_ci(stages: Sequence[Sequence[str]]) -> Iterator[Result]:
@@ -119,8 +122,13 @@ def _make(target: str, log: IO[str] | None = None) -> Result:
     print(f"\n== make {target}", file=log, flush=True)
     start = time.monotonic()
     prefix = _drop_root() if target == "test" else []
-    code = subprocess.call([*prefix, "make", "--no-print-directory", target], stdout=log, stderr=log)
-    return Result(target, Outcome.FAILED if code else Outcome.PASSED, time.monotonic() - start)
+    with tempfile.NamedTemporaryFile("r") as failures:
+        command = [*prefix, "make", "--no-print-directory", target]
+        code = subprocess.call(
+            command, stdout=log, stderr=log, env=os.environ | {SUMMARY_VARIABLE: failures.name}
+        )
+        outcome = Outcome.FAILED if code else Outcome.PASSED
+        return Result(target, outcome, time.monotonic() - start, failed_tests=failures.read())
 
 
 def _make_concurrently(targets: Sequence[str]) -> Iterator[Result]:
@@ -147,6 +155,7 @@ def report(running: Iterator[Result]) -> int:
     for result in results:
         reason = f" ({result.reason})" if result.reason else ""
         print(f"{result.step:<18}{result.seconds:>7.0f} s  {result.outcome}{reason}")
+        print(textwrap.indent(result.failed_tests, "    "), end="")
     print(f"{'elapsed':<18}{time.monotonic() - start:>7.0f} s")
     return int(any(result.outcome is Outcome.FAILED for result in results))
 

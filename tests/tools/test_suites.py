@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.rerun import SUMMARY_VARIABLE
 from tests.tools.conftest import Script
 from tools.prerequisites import NEEDS, Prerequisite
 from tools.suites import records_directory, report, run_all, run_ci
@@ -74,6 +75,14 @@ def test_concurrent_steps_keep_their_own_output_and_result(capfd: Capture, secon
     assert rows(output)["last"] == "passed"
     for target in ("good", second):
         assert f"== make {target}\n{target} starts\n{target} ends\n" in output
+
+
+def test_the_table_names_the_failed_tests_of_each_step(capfd: Capture, script: Script) -> None:
+    script(
+        "bin/make", f'test "$2" != bad || {{ echo "FAILED ONCE test_a" >> "${SUMMARY_VARIABLE}"; false; }}'
+    )
+    assert report(run_ci([["bad"], ["good"]])) == 1
+    assert re.search(r"failed\n    FAILED ONCE test_a\ngood .* passed\nelapsed", capfd.readouterr().out)
 
 
 def test_make_test_runs_without_root(capfd: Capture, script: Script, monkeypatch: pytest.MonkeyPatch) -> None:
