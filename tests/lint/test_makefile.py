@@ -1,4 +1,4 @@
-"""Checks that `make help` and `make test-all` omit nothing."""
+"""Checks that `make help-all` and `make test-all` omit nothing."""
 
 import re
 import subprocess
@@ -9,16 +9,15 @@ from tools.prerequisites import NEEDS
 from tools.suites import ALL_SUITES, CI_STAGES
 
 ROOT = Path(__file__).parents[2]
-MAKEFILE = (ROOT / "Makefile").read_text()
+MAKEFILE = "".join(path.read_text() for path in (ROOT / "Makefile", *ROOT.glob("tools/make/*.mk")))
+SUITES_FILE = (ROOT / "tools/make/suites.mk").read_text()
 RULES = {rule[1]: rule[0] for rule in re.finditer(r"(?m)^([a-z][a-z0-9-]*):.*\n(?:\t.*\n)*", MAKEFILE)}
 
+# The targets of tools/make/suites.mk that `make test-all` omits, because they add no test to it.
 NOT_SUITES = {
-    "repeat tests": "check ci core coverage demo lowest-short test-all test-changed test-selection",
-    "measure": "bench bench-curves bench-full-volume bench-volumes coverage-missing measure-storage",
-    "write pages": "bench-table changes-page faults-page health-codes interop-table settings upstream-table",
-    "write other files": "completions default-tier dist docs-lock lock man native screens",
-    "prepare the work": "clean help oxia-executable setup",
-}
+    "core", "coverage", "coverage-missing", "default-tier", "lowest-short", "oxia-executable", "test-all",
+    "test-selection",
+}  # fmt: skip
 # The directories without a target of their own, each with a module that uses it.
 USED_BY = {
     "tests/commands": "tests/unit/cli/test_command_records.py",
@@ -27,18 +26,27 @@ USED_BY = {
 }
 
 
-def test_help_describes_every_target_that_a_page_names() -> None:
-    printed = subprocess.check_output(["make", "--no-print-directory", "help"], cwd=ROOT, text=True)
-    described = dict(line.split(maxsplit=1) for line in printed.splitlines())
-    assert described["help"] == "list the targets and their variables"
+def described_by(target: str) -> set[str]:
+    printed = subprocess.check_output(["make", "--no-print-directory", target], cwd=ROOT, text=True)
+    assert max(map(len, printed.splitlines())) <= 80
+    return set(re.findall(r"(?m)^  ([a-z][a-z0-9-]*) ", printed))
+
+
+def test_help_is_short() -> None:
+    everyday = described_by("help")
+    assert {"demo", "test", "generate"} <= everyday
+    assert len(everyday) <= 12, "move the target to a file in tools/make"
+
+
+def test_help_all_describes_every_target_that_a_page_names() -> None:
     pages = [ROOT / "README.md", ROOT / "CONTRIBUTING.md", ROOT / "DESIGN.md", *ROOT.glob("docs/**/*.md")]
     named = {name for page in pages for name in re.findall(r"`make ([a-z][a-z0-9-]*)", page.read_text())}
-    assert named - described.keys() == set()
+    assert named - described_by("help-all") <= {"help-all"}  # which the help of `help` names
 
 
-def test_every_target_is_in_test_all_or_is_known_not_to_be_a_suite() -> None:
-    others = " ".join(NOT_SUITES.values()).split()
-    assert sorted(RULES) == sorted([*ALL_SUITES, *others]), "update tools/suites.py, or NOT_SUITES"
+def test_every_suite_is_in_test_all() -> None:
+    suites = {target for target, rule in RULES.items() if rule in SUITES_FILE}
+    assert suites - set(ALL_SUITES) == NOT_SUITES, "update ALL_SUITES in tools/suites.py, or NOT_SUITES"
     assert {target for stage in CI_STAGES for target in stage} <= RULES.keys()
 
 

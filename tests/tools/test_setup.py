@@ -34,6 +34,7 @@ def _checkout(script: Script) -> None:
         "bkctl/native/__init__.py",
     ):
         shutil.copy(ROOT / name, name)
+    shutil.copytree(ROOT / "tools/make", "tools/make")
     Path("ensurepip.py").write_text("raise ImportError")  # as on Debian, which also saves time
     for name in ("echo", "grep", "make", "rm", "sed", "seq", "touch"):
         Path("bin", name).symlink_to(shutil.which(name, path=HOST_PATH))

@@ -1,0 +1,26 @@
+# The measurements behind docs/performance.md.
+
+##@ Benchmarks
+
+bench: maven native ## compare with Apache BookKeeper; resumable, about 65 minutes on an idle machine: BEFORE=CHECKOUT RUNS=3 BENCH="--parts pulsar"
+	$(BIN)/python -m benchmarks.peers run $(or $(DIR),.cache/bench) --runs $(or $(RUNS),3) $(if $(BEFORE),--before $(BEFORE)) $(BENCH)
+
+bench-volumes: maven native ## compare with Apache BookKeeper on slow volumes; about 30 minutes on an idle machine, needs root: BENCH="--setups hdd"
+	$(BIN)/python -m benchmarks.peers.volumes run $(or $(DIR),.cache/bench-volumes) $(BENCH)
+
+bench-full-volume: maven native ## the share of a small volume that bkctl's and Apache's bookie keep as live data; 11 minutes on an idle machine, needs root
+	$(BIN)/python -m benchmarks.peers.full_volume
+
+bench-curves: $(READY) ## plot the add rate as the work grows; half an hour on an idle machine, 60 GB of disk: DIR=.cache/bench
+	$(BIN)/python -m benchmarks.peers curves $(or $(DIR),.cache/bench) --runs $(or $(RUNS),3)
+	$(BIN)/python -m benchmarks.peers draw $(or $(DIR),.cache/bench)
+
+bench-table: $(READY) ## update docs/performance.md from what `make bench` has measured
+	$(BIN)/python -m benchmarks.peers page $(or $(DIR),.cache/bench)
+
+measure-storage: $(READY) ## measure restarts, open ledgers and churn: MINUTES=60; needs 12 GB of disk
+	$(BIN)/python -m benchmarks.measurements.restarts --ledgers 10000 100000 1000000
+	$(BIN)/python -m benchmarks.measurements.restarts --ledgers 10000 --entries-per-ledger 1000 --entry-bytes 1024
+	$(BIN)/python -m benchmarks.measurements.open_ledgers
+	$(BIN)/python -m benchmarks.measurements.crash_points
+	$(BIN)/python -m benchmarks.measurements.churn --minutes $(or $(MINUTES),60)

@@ -1,0 +1,33 @@
+# The packages and the lock files; see "Releases" in CONTRIBUTING.md.
+
+##@ Releases
+
+dist: needs-dist $(VENV)-dist/.ready ## build and check the sdist and this architecture's manylinux wheel in dist/
+	rm -rf dist build/dist
+	$(VENV)-dist/bin/pyproject-build --outdir build/dist
+	@# auditwheel fails if the wheel lacks the extension, or needs a newer C library.
+	PATH="$$PWD/$(VENV)-dist/bin:$$PATH" auditwheel repair --plat manylinux_2_17_$$(uname -m) -w dist build/dist/*.whl
+	mv build/dist/*.tar.gz dist
+	$(VENV)-dist/bin/twine check --strict dist/*
+
+dist-test: needs-dist-test dist ## install the wheel, the sdist, HEAD and the client alone in clean environments: PYTHONS="python3.11 python3.14"
+	BKCTL_DIST_PYTHONS="$(PYTHONS)" $(BIN)/python -m pytest -v tests/distribution/test_install.py
+
+cross: needs-cross ## compile the extension for ARM64 and musl, and test it with qemu-user; needs root on x86-64 Debian
+	$(BIN)/python -m pytest -v -rP tests/distribution/test_cross.py
+
+$(VENV)-dist/.ready: $(READY)
+	$(BIN)/python -m venv --clear $(VENV)-dist
+	$(VENV)-dist/bin/pip install --quiet --disable-pip-version-check 'pip>=25.1'
+	$(VENV)-dist/bin/pip install --quiet --disable-pip-version-check --group dist
+	@touch $@
+
+lock: $(READY) ## pin the newest versions that pyproject.toml allows
+	$(BIN)/uv pip compile --quiet --upgrade --universal --python-version 3.11 --generate-hashes \
+	  --no-emit-index-url --no-annotate --group dev pyproject.toml -o requirements.lock
+	$(BIN)/uv pip compile --quiet --upgrade --universal --python-version 3.11 --generate-hashes \
+	  --no-emit-index-url --no-annotate --group installer -o requirements-uv.lock
+
+docs-lock: $(READY) ## pin the newest versions of the tools that build the manual
+	$(BIN)/uv pip compile --quiet --upgrade --universal --python-version 3.11 --generate-hashes \
+	  --no-emit-index-url --no-annotate --group docs -o requirements-docs.lock
