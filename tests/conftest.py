@@ -23,7 +23,7 @@ from tests.support.ci_selection import CiSelection
 from tests.support.index_process_pool import IndexProcessPool
 from tests.support.name_server import name_server  # noqa: F401 # a fixture
 from tests.support.socks_proxy import proxy  # noqa: F401 # a fixture
-from tests.support.tiers import Tier, declared_tier_of
+from tests.support.tiers import Tier, tier_of
 from tests.support.virtual_time import InstantLoop
 from tests.support.zookeeper_server import ZooKeeperServer
 
@@ -154,13 +154,15 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
 def _group(item: pytest.Item) -> str | None:
     """Return the group whose tests share a worker, because they share a fixture such as a cluster.
 
-    A test that is declared for another tier, and has no such fixture, may run on any worker.
+    The many short tests of the default tier and those marked `slow` are also distributed by module. Any
+    other test without such a fixture may run on any worker.
     """
     fixtures = item._fixtureinfo.name2fixturedefs.values() if isinstance(item, pytest.Function) else ()
     scopes = {definitions[-1].scope for definitions in fixtures}
     if "package" in scopes:
         return str(item.path.parent)
-    if "module" in scopes or declared_tier_of(item) is Tier.DEFAULT:
+    is_only_slow = item.get_closest_marker("slow") and not item.get_closest_marker("system")
+    if "module" in scopes or tier_of(item) is Tier.DEFAULT or is_only_slow:
         return str(item.path)
     return None
 

@@ -5,8 +5,6 @@ from pathlib import Path
 
 import pytest
 
-from tests.support import deferred
-
 ROOT = Path(__file__).parents[2]
 
 # Text rather than syntax trees, because tests also keep programs for subprocesses in strings.
@@ -27,14 +25,6 @@ def test_no_module_imports_a_test_module() -> None:
         if (imports := _TEST_MODULE_IMPORT.findall(path.read_text()))
     }
     assert not found, "move the shared code to tests/support, or to a helper module of the suite"
-
-
-def test_every_deferred_test_exists() -> None:
-    missing = []
-    for module, functions in deferred.load().items():
-        source = (ROOT / module).read_text() if (ROOT / module).exists() else ""
-        missing += [f"{module}::{name}" for name in functions if f"def {name.split('::')[-1]}(" not in source]
-    assert not missing, "rename or delete their lines in tests/deferred.toml"
 
 
 @pytest.mark.parametrize(

@@ -54,7 +54,7 @@ class CpuClock:
         self._overhead_s += time.process_time() - own_s
         return total_s
 
-    def standard_s_since(self, reading: float) -> float:
-        cpu_s = self.read() - reading
+    def in_standard_s(self, cpu_s: float) -> float:
+        """Convert a difference of two readings, with the mean speed so far."""
         mean_s = sum(self._samples_s) / len(self._samples_s)
         return cpu_s * _SAMPLE_STANDARD_S / mean_s if mean_s else cpu_s  # some sandboxes have a coarse clock

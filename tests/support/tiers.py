@@ -4,6 +4,7 @@ PYTEST_DONT_REWRITE, because conftest.py imports this module before pytest loads
 """
 
 import enum
+import re
 import shutil
 import tempfile
 from collections.abc import Generator
@@ -12,7 +13,6 @@ from pathlib import Path
 import pytest
 
 from bkctl import native
-from tests.support import deferred
 
 TESTS = Path(__file__).parents[1]
 FREE_BYTES_MIN = 4 << 30  # the files of concurrent tests, and the reserves of their bookies
@@ -29,7 +29,13 @@ class Tier(enum.StrEnum):
     SEPARATE = "separate"  # the directories outside `testpaths`, which have their own targets
 
 
-_MARKERS = {"mutants": Tier.MUTANTS, "long": Tier.LONG, "system": Tier.SYSTEM, "zookeeper": Tier.SYSTEM}
+_MARKERS = {  # the first one that a test has decides
+    "mutants": Tier.MUTANTS,
+    "long": Tier.LONG,
+    "system": Tier.SYSTEM,
+    "zookeeper": Tier.SYSTEM,
+    "slow": Tier.SYSTEM,
+}
 _DIRECTORIES = {
     "integration": Tier.SYSTEM,
     "lint": Tier.LINT,
@@ -40,30 +46,21 @@ _DIRECTORIES = {
 }
 _NOT_RUN = """\
 Not run:
-  make test-system   ZooKeeper, terminals, shells, expensive tests, sweeps and the manual's examples
+  make test-system   ZooKeeper, terminals, shells, slow tests, sweeps and the manual's examples
   make lint          formatting, types, prose and generated files
   make test-all      every suite, including long tests and those with Apache BookKeeper and Pulsar"""
 _NOT_COMPILED = "  make test          the C extension, once a C compiler and Python's headers are installed"
-_TIER = pytest.StashKey[Tier]()
+
+# The files in tests/released never change, so they get no markers. The default tier checks the newest
+# release's interfaces, and runs real bookies on the data of the oldest and the newest one.
+_RELEASED = TESTS / "released"
+_NEWEST = max(int(path.name[1:]) for path in _RELEASED.glob("v[0-9]*"))
+_RELEASED_IN_DEFAULT_TIER = re.compile(
+    rf"test_offered\.py::|::test_(every_ledger_is_read_\w+|its_program_runs)\[v(1|{_NEWEST})\]"
+)
 
 
 def tier_of(item: pytest.Item) -> Tier:
-    """Return the tier in which a test runs."""
-    if _TIER not in item.stash:
-        tier = declared_tier_of(item)
-        has_budget = tier is Tier.DEFAULT and not item.config.getoption("no_budget")
-        if has_budget and deferred.is_deferred(id_of(item), deferred.load()):
-            tier = Tier.SYSTEM
-        item.stash[_TIER] = tier
-    return item.stash[_TIER]
-
-
-def id_of(item: pytest.Item) -> str:
-    """Return a test's node id, without the group that xdist appends to it."""
-    return f"{item.parent.nodeid}::{item.name}"
-
-
-def declared_tier_of(item: pytest.Item) -> Tier:
     """Return the tier that a test's markers name, or else that of its directory."""
     of_directory = _tier_of_path(item.path)
     if of_directory in (Tier.LINT, Tier.SEPARATE):
@@ -91,18 +88,15 @@ def _runs_only_default(config: pytest.Config) -> bool:
 
 def runs_whole_default_tier(config: pytest.Config) -> bool:
     """Return whether this run is `make test`, as opposed to a wider or narrower selection."""
-    is_altered = config.getoption("file_or_dir", None) or config.getoption("no_budget", False)
-    return _runs_only_default(config) and not is_altered
+    return _runs_only_default(config) and not config.getoption("file_or_dir", None)
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--tier", default=",".join(Tier), help="the tiers to run; by default, %(default)s")
-    parser.addoption(
-        "--no-budget", action="store_true", help="keep the tests of tests/deferred.toml in the default tier"
-    )
 
 
 def pytest_configure(config: pytest.Config) -> None:
+    config.addinivalue_line("markers", "slow: needs no tools, but exceeds the budget; in `make test-system`")
     config.addinivalue_line("markers", "system: needs a tool or root, or is a sweep; in `make test-system`")
     config.addinivalue_line("markers", "mutants: checks that a known defect is found; in `make sim-mutants`")
     directory = tempfile.gettempdir()
@@ -118,6 +112,11 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
     if _runs_only_default(config) and _tier_of_path(collection_path) is not Tier.DEFAULT:
         return True
     return None
+
+
+def pytest_itemcollected(item: pytest.Item) -> None:
+    if item.path.parent == _RELEASED and not _RELEASED_IN_DEFAULT_TIER.search(item.nodeid):
+        item.add_marker(pytest.mark.slow)
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:

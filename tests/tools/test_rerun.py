@@ -10,7 +10,7 @@ import pytest
 from tests.support.rerun import SUMMARY_VARIABLE, TESTS_MAX
 from tests.support.tiers import TESTS
 
-pytestmark = pytest.mark.system
+pytestmark = pytest.mark.slow
 
 SAMPLE = """
 import os, pathlib

@@ -1,4 +1,4 @@
-"""The selection of tiers, and the boundary of `make test`, in a pytest run of their own."""
+"""The selection of tiers, and the boundary and budget of `make test`, in a pytest run of their own."""
 
 import os
 import re
@@ -9,16 +9,16 @@ import pytest
 
 from tests.support.budget import BUDGET_S
 from tests.support.child_site import fixed_disk
+from tests.support.cpu_time import CpuClock
 from tests.support.tiers import TESTS
 
 SAMPLE = """
 import contextlib, os, subprocess, sys
 import pytest
-from tests.support import cpu_time, deferred
+from tests.support import cpu_time
 
-deferred.load = lambda: {"test_sample.py": {"test_deferred": []}}
-
-def test_deferred():
+@pytest.mark.slow
+def test_slow():
     pass
 
 def test_basic_programs():
@@ -44,7 +44,7 @@ def test_skipped():
     pytest.skip()
 
 def test_expensive():
-    cpu_time.CpuClock.standard_s_since = lambda *_: float(os.environ.get("USED_S", 1))
+    cpu_time.CpuClock.in_standard_s = lambda *_: float(os.environ.get("USED_S", 1))
 
 @pytest.mark.system
 def test_tool_in_its_tier():
@@ -54,6 +54,14 @@ def test_tool_in_its_tier():
 @pytest.mark.long
 def test_long():
     pass
+"""
+BUSY = """
+import time
+
+def test_busy():
+    end_s = time.process_time() + {cpu_s}
+    while time.process_time() < end_s:
+        pass
 """
 USE_TOOLS = {"tool_by_path", "tool_with_ignored_error", "tool_of_a_child"}
 
@@ -105,15 +113,9 @@ def test_make_test_rejects_tools_and_ends_with_what_it_has_not_run(run_sample):
 
 def test_ci_also_rejects_skipped_tests(run_sample):
     output = run_sample("--tier", "default,system", "--strict-tiers")
-    passed = {"basic_programs", "own_file", "expensive", "deferred", "tool_in_its_tier"}
+    passed = {"basic_programs", "own_file", "expensive", "slow", "tool_in_its_tier"}
     assert names(output, "PASSED") == passed, output
     assert names(output, "FAILED") == USE_TOOLS | {"skipped"}
-
-
-@pytest.mark.system
-@pytest.mark.parametrize("options", ["--tier system", "--tier default --no-budget"])
-def test_a_deferred_test_runs_in_the_system_tier_or_without_the_budget(run_sample, options):
-    assert names(run_sample(*options.split(), "-k", "deferred"), "PASSED") == {"deferred"}
 
 
 @pytest.mark.system
@@ -130,8 +132,29 @@ def test_an_exceeded_budget_is_reported_and_fails_ci(run_sample, monkeypatch, us
     monkeypatch.setenv("USED_S", str(used_s))
     output = run_sample("--tier", "default", "-k", "expensive", *options.split())
     assert f"CPU budget: {used_s} of {BUDGET_S} standard seconds" in output
-    assert ("make default-tier" in output) == (used_s > BUDGET_S)
+    assert ("costliest tests `slow`" in output) == (used_s > BUDGET_S)
     assert output.endswith(f"exit code {exit_code}"), output
+
+
+@pytest.mark.system
+@pytest.mark.parametrize("options", ["", "-p xdist.plugin -n 2"])
+def test_the_budget_names_the_costliest_modules_first(run_sample, tmp_path, options):
+    for name, cpu_s in {"a": 0.3, "b": 0, "c": 0.9}.items():
+        (tmp_path / f"test_{name}.py").write_text(BUSY.format(cpu_s=cpu_s))
+    output = run_sample("--tier", "default", "-k", "busy", "--costliest", "2", *options.split())
+    assert re.findall(r"(?m)^ +[\d.]+  (.*)", output) == ["test_c.py", "test_a.py"], output
+
+
+@pytest.mark.system
+def test_the_clock_includes_a_grandchild_before_and_after_its_exit():
+    program = "import sys, time\nwhile time.process_time() < 0.3: pass\nprint(flush=True)\nsys.stdin.read()"
+    command = ["sh", "-c", '"$0" -c "$1"; true', sys.executable, program]
+    clock = CpuClock()
+    start_s = clock.read()
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as child:
+        child.stdout.readline()
+        assert clock.read() - start_s > 0.2
+    assert clock.read() - start_s > 0.2
 
 
 @pytest.mark.system
