@@ -109,6 +109,7 @@ nav:
       - internals/streams.md
       - internals/format-versions.md
       - internals/result-codes.md
+      - internals/testing.md
   - Project:
       - CONTRIBUTING.md
       - CHANGELOG.md

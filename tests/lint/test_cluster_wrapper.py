@@ -30,7 +30,7 @@ def test_no_suite_has_its_own_cluster_wrapper() -> None:
         for path in (TESTS / suite).rglob("*.py")
         if (mechanisms := _OWN_MECHANISM.findall(path.read_text()))
     }
-    assert found == ALLOWED, "use or extend tests/support/cluster.py; see 'Test clusters' in CONTRIBUTING.md"
+    assert found == ALLOWED, "use or extend tests/support/cluster.py; see docs/internals/testing.md"
 
 
 @pytest.mark.parametrize(
