@@ -67,7 +67,8 @@ def test_the_design_is_an_introduction_of_at_most_25_kb() -> None:
 def test_every_module_that_the_design_names_exists() -> None:
     text = "".join(page.read_text() for page in (ROOT / "DESIGN.md", *DOCS.glob("internals/*.md")))
     names = set(re.findall(r"`([a-z_]+(?:/[a-z_0-9]+)+)(?:\.py)?`", text))
-    paths = {name: ROOT / ("" if name.startswith(("tests/", "bkctl/")) else "bkctl") / name for name in names}
+    top_level = ("bkctl/", "tests/", "tools/")
+    paths = {name: ROOT / ("" if name.startswith(top_level) else "bkctl") / name for name in names}
     assert len(paths) > 40
     assert [
         name for name, path in paths.items() if not (path.is_dir() or path.with_suffix(".py").exists())
