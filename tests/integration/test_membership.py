@@ -129,4 +129,10 @@ async def test_a_writer_continues_without_a_spare_that_may_keep_the_earlier_ledg
             await ledger.add(b"current")
         await ledger.close()
         spare.signal(signal.SIGCONT)
-    assert await state(empty_cluster) == ({"a", "b"}, [b"deleted"] * 2 * COUNT)
+
+    ensemble, served = await state(empty_cluster)
+    assert ensemble == {"a", "b"}
+    if obstacle == "paused deletions":
+        assert served == [b"deleted"] * 2 * COUNT
+    else:  # the spare now receives the writer's request, and may delete the earlier ledger while we read it
+        assert b"current" not in served
