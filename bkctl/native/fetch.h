@@ -58,7 +58,7 @@ void plan_spans(Fetch *fetch);
 void find_records(Fetch *fetch);
 void verify_records(Fetch *fetch);
 
-/* Cache the entries, and return the result of `DirectoryStorage.fetch` with a list of suspects, or NULL on error. */
+/* Cache the entries, and return the result of `EntryLoader.fetch` with a list of suspects, or NULL on error. */
 PyObject *finish_fetch(Fetch *fetch);
 
 #endif

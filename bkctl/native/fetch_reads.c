@@ -1,4 +1,4 @@
-/* Runs a whole fetch on a read thread, including its index lookups. Documentation: DirectoryStorage.fetch.
+/* Runs a whole fetch on a read thread, including its index lookups. Documentation: EntryLoader.fetch.
  *
  * The index and the logs are read through Python functions, which release the GIL while they wait. */
 

@@ -1,4 +1,4 @@
-/* A fetch that a read thread runs without the GIL. Documentation: DirectoryStorage.prepare_fetch.
+/* A fetch that a read thread runs without the GIL. Documentation: EntryLoader.prepare_fetch.
  *
  * The event loop takes the locations and the files, and later builds the responses. In between, the thread accesses
  * nothing but this object. */
