@@ -1,6 +1,6 @@
 """The cluster for the examples in tests/commands, and the shape of their JSON output.
 
-`python -m tests.integration.every_command` regenerates tests/golden/data/command_shapes.json.
+`make generate` runs this module to regenerate tests/golden/data/command_shapes.json.
 """
 
 import asyncio
@@ -175,15 +175,19 @@ def shape_of(document: dict[str, Any]) -> dict[str, Any]:
 
 
 def _shapes() -> dict[str, Any]:
+    """Run every example. One that prints no items reveals no keys, so it keeps its recorded shape."""
+    recorded = json.loads(SHAPES_FILE.read_text())
+    shapes = {command: shape for command, shape in recorded.items() if command in EXAMPLES}
     with tempfile.TemporaryDirectory() as name, samples(Path(name)) as made:
-        shapes = {}
         for command in EXAMPLES:
             code, out, err = run([*made.command_line(command), "-o", "json"])
             try:
-                shapes[command] = shape_of(json.loads(out))
+                document = json.loads(out)
             except ValueError:
-                sys.stderr.write(f"{command}: {code} {out[:200]} {err[:300]}\n")
-        return shapes
+                sys.exit(f"the example of '{command}' printed no JSON, and exited with {code}: {err or out}")
+            if document["items"] or command not in shapes:
+                shapes[command] = shape_of(document)
+    return shapes
 
 
 if __name__ == "__main__":

@@ -57,5 +57,5 @@ def test_every_command_has_one_complete_record_and_every_record_a_command():
             faults += [f"{Path(group.__file__).relative_to(_ROOT)}: '{record.name}' {each}" for each in found]
     faults += [f"'{name}' has no record" for name in commands]
     for name in EXAMPLES.keys() ^ json.loads((_ROOT / _SHAPES).read_text()).keys():
-        faults.append(f"{_SHAPES} is stale for '{name}'; run: python -m tests.integration.every_command")
+        faults.append(f"{_SHAPES} is stale for '{name}'; run: make generate")
     assert not faults, "\n".join([*faults, _ADVICE])
