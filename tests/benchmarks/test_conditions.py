@@ -64,6 +64,7 @@ def test_the_cpu_speed_is_stated_for_each_contender() -> None:
     assert "the runs: after 610 (600–900), apache 1,000 (1,000–1,000)" in calibration(rows)
 
 
+@pytest.mark.slow
 def test_waiting_for_a_turn_does_not_make_the_processor_slower() -> None:
     with ProcessorWatch() as alone:
         pass

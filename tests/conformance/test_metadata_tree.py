@@ -45,6 +45,8 @@ from tests.support.oxia_server import OxiaServer
 from tests.support.polling import eventually_async
 from tests.support.real_oxia import EXECUTABLE, RealOxia
 
+pytestmark = pytest.mark.slow
+
 _roots = (f"/test-{number}" for number in itertools.count())
 
 

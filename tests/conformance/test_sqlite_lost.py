@@ -24,6 +24,8 @@ from bkctl.metadata.drivers.sqlite import SqliteTree
 from bkctl.metadata.drivers.sqlite_database import SCHEMA
 from tests.conformance.tree_drivers import Events
 
+pytestmark = pytest.mark.slow
+
 
 async def _made(path: Path) -> SqliteTree:
     tree = SqliteTree(path, create=True)

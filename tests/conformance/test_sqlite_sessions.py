@@ -30,6 +30,8 @@ from bkctl.types import BookieId
 from tests.conformance.tree_drivers import Events
 from tests.support.polling import eventually_async
 
+pytestmark = pytest.mark.slow
+
 _OWNER = """
 import asyncio, subprocess, sys, time
 from bkctl.errors import MetadataLostError

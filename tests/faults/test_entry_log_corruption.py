@@ -22,6 +22,8 @@ from tests.sim.disk import Disk
 from tests.sim.storage_node import StorageNode
 from tests.support.embedded_bookie import running_bookie
 
+pytestmark = pytest.mark.slow
+
 LOG = Path("/ledgers-0/current/0.log")
 
 

@@ -18,6 +18,8 @@ from bkctl.formats.result_code import ResultCode
 from bkctl.metadata.drivers.memory import MemoryStore
 from tests.support.embedded_bookie import Wire, add, entry, fence, read, remove_labels, running_bookie
 
+pytestmark = pytest.mark.slow
+
 LEDGERS, ENTRIES = (7, 8), 3
 FENCED = 9  # a fenced ledger without entries
 

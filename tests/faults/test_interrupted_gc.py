@@ -12,6 +12,8 @@ import pytest
 from tests.support.ledger_directory import Disk, entry_of
 from tests.unit.storage.faulty_fs import FaultyFs
 
+pytestmark = pytest.mark.slow
+
 LEDGERS, ENTRIES = 3, 5
 
 

@@ -18,6 +18,8 @@ from tests.sim.storage_workloads import Work, check, checkpoints, crash_points
 from tests.support.embedded_bookie import Wire, add, entry, fence, read, running_bookie
 from tests.unit.storage.faulty_fs import FaultyFs
 
+pytestmark = pytest.mark.slow
+
 LAYOUTS = [
     pytest.param(
         {"journals": journals, "ledgers": ledgers},

@@ -143,6 +143,7 @@ def replayed(session: str, directory: Path, piece_bytes: int | None = None) -> R
     return asyncio.run(scenario())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "piece_bytes", [None, pytest.param(1, marks=pytest.mark.system)], ids=["as recorded", "byte by byte"]
 )

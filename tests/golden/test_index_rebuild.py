@@ -15,6 +15,8 @@ from bkctl.offline.repair.locations_rebuild import LocationsRebuild, LocationsRe
 from bkctl.storage.fs import OsFs
 from tests.support.golden_data import fixture_path
 
+pytestmark = pytest.mark.slow
+
 DISKS = [("bookies-clean", "b1"), ("bookies-clean", "b2"), ("bookies-clean", "b3"), ("bookie1-sigkill", "b1")]
 
 

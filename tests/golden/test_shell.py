@@ -22,6 +22,8 @@ from bkctl.metadata.api import ANY_VERSION
 from bkctl.metadata.store import make_tree
 from tests.support.golden_data import DATA, fixture_path
 
+pytestmark = pytest.mark.slow
+
 with warnings.catch_warnings():
     # typer 0.25 imports names that Click 8.5 calls deprecated.
     warnings.filterwarnings("ignore", "'click", DeprecationWarning)

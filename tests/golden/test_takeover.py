@@ -7,6 +7,8 @@ import shutil
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from bkctl.client.transport.pool import BookiePool
 from bkctl.errors import NodeExistsError
 from bkctl.formats import cookie as cookie_format
@@ -17,6 +19,8 @@ from bkctl.metadata.drivers.memory import MemoryStore, MemoryTree
 from bkctl.types import BookieId, DigestType
 from tests.support.embedded_bookie import running_bookie
 from tests.support.golden_data import fixture_path
+
+pytestmark = pytest.mark.slow
 
 BOOKIE_ID = BookieId("127.0.0.1:3181")
 

@@ -239,6 +239,7 @@ def digester(ledger: dict[str, Any]) -> Digester:
     return Digester(DigestType[ledger["digestType"]], ledger["password"].encode())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("bookie", BOOKIES)
 def test_every_entry_on_a_java_disk_is_found_and_true(bookie: str) -> None:
     current = fixture_path(bookie, "ledgers", "current")

@@ -240,6 +240,7 @@ def test_there_are_191_vectors() -> None:
     assert {vector["kind"] for vector in VECTORS.values()} == set(CHECKS)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", VECTORS)
 def test_vector(name: str) -> None:
     vector = VECTORS[name]

@@ -26,7 +26,6 @@ from tests.sim.storage_workloads import (
     collections,
     crash_points,
     distinct_images,
-    ended_logs,
     run_work,
 )
 
@@ -46,7 +45,7 @@ from tests.sim.storage_workloads import (
 )
 @pytest.mark.parametrize(
     "work",
-    [pytest.param(work, marks=[pytest.mark.system] * (work in (collections, ended_logs))) for work in WORK],
+    [WORK[0], *(pytest.param(work, marks=pytest.mark.system) for work in WORK[1:])],
     ids=lambda work: work.__name__,
 )
 def test_nothing_acknowledged_is_lost_by_a_power_loss(work: Work, layout: dict[str, int]) -> None:
@@ -82,6 +81,7 @@ def collected_again(loss: Loss) -> None:
         after.close()
 
 
+@pytest.mark.slow
 @pytest.mark.fault("F05", "F22")
 @pytest.mark.parametrize(
     "loss",

@@ -20,6 +20,7 @@ def _name(path: Path) -> str:
     return path.stem
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("path", SCENARIOS, ids=_name)
 def test_a_scenario_meets_its_expectations(path: Path) -> None:
     plan = parse(path.read_text())

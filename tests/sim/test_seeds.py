@@ -26,6 +26,7 @@ from tests.sim.mutants import (
 from tests.sim.plan import parse
 from tests.sim.shrink import shrink
 from tests.sim.simulation import run
+from tests.support.sweeps import sweep
 
 _REACH_RARE_CELLS = [
     *((n, "silent metadata") for n in (10, 11, 12)),
@@ -36,7 +37,7 @@ _SEEDS = {"a": 15, "b": 8, "c": 3}  # of each profile; `make sim` runs many more
 _FIRST_SEEDS = {"a": 4, "b": 2, "c": 1}
 
 
-@pytest.mark.parametrize("mode", _SEEDS)
+@sweep("mode", _SEEDS)
 @pytest.mark.parametrize("profile", PROFILES)
 def test_no_invariant_breaks(profile: str, mode: str) -> None:
     run(plan_of(0, profile), mode=mode)
@@ -90,6 +91,7 @@ def test_the_same_seed_gives_the_same_trace(seed: int, mode: str) -> None:
     assert first.world.format_trace() == second.world.format_trace()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("mode", _SEEDS)
 def test_both_paths_of_the_writer_give_the_same_trace(mode: str) -> None:
     stored_next, taken = LedgerAdds.stored_next, Counter[bool]()
@@ -137,6 +139,7 @@ def test_another_process_gives_the_same_trace() -> None:
     assert len(fingerprints) == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(0, 40, 4))
 def test_a_plan_survives_as_text(seed: int) -> None:
     """This allows a failing seed to be kept as a scenario."""

@@ -18,7 +18,7 @@ from tests.sim.plan import parse
 from tests.sim.simulation import run
 from tests.sim.world import MS, S
 
-pytestmark = pytest.mark.fault("F67")
+pytestmark = [pytest.mark.slow, pytest.mark.fault("F67")]
 
 
 def _ensembles(sync_ms, *, shape="3/2/2 of 6", seconds=15, every_ms=130, seed=0, settings="", acts=()):

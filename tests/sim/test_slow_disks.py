@@ -21,7 +21,7 @@ from tests.sim.world import S, World
 from tests.support.bookie_health import problems_of, reported_by
 from tests.support.packing import pack_entries
 
-pytestmark = pytest.mark.fault("F68")
+pytestmark = [pytest.mark.slow, pytest.mark.fault("F68")]
 
 
 class _Journal(SteppedJournal):

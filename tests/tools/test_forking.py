@@ -11,6 +11,8 @@ from tests.support.command_line import gone
 from tests.support.forking.process import COMMAND, path_with_bkctl, run_bkctl, start_bkctl
 from tests.support.polling import eventually
 
+pytestmark = pytest.mark.slow
+
 PIPES = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
 
 

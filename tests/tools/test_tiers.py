@@ -12,6 +12,8 @@ from tests.support.child_site import fixed_disk
 from tests.support.cpu_time import CpuClock
 from tests.support.tiers import TESTS
 
+pytestmark = pytest.mark.slow
+
 SAMPLE = """
 import contextlib, os, subprocess, sys
 import pytest

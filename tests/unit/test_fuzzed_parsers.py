@@ -131,6 +131,7 @@ JSON: dict[str, Parser] = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", BINARY | JSON)
 def test_mutated_bytes(name: str) -> None:
     fuzz(*(BINARY | JSON)[name], mutated_bytes)

@@ -37,6 +37,7 @@ def test_the_locked_versions_are_within_the_bounds():
     assert [each for each in map(Requirement, DEPENDENCIES) if locked[each.name] not in each.specifier] == []
 
 
+@pytest.mark.slow
 def test_the_client_imports_only_its_documented_requirements():
     assert set(documented_requirements()) <= set(DEPENDENCIES)
     code = (

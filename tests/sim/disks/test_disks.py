@@ -10,16 +10,18 @@ from tests.sim.disks.plans import PROFILES, ROUNDS, Phase, Plan, plan_of
 from tests.sim.disks.runner import run
 from tests.sim.simulation import ViolationError
 from tests.sim.world import World
+from tests.support.sweeps import sweep
 
 _SCENARIOS = sorted((Path(__file__).parent / "scenarios").glob("*.txt"))
 _FIRST_SEEDS = range(3)  # of each profile; `make sim-disks` runs many more
 
 
-@pytest.mark.parametrize("profile", PROFILES)
+@sweep("profile", PROFILES, every=9)
 def test_no_invariant_breaks(profile):
     assert run(plan_of(_FIRST_SEEDS, profile)).covered["rounds"] == len(_FIRST_SEEDS)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("path", _SCENARIOS, ids=lambda path: path.stem)
 def test_a_sequence_that_once_failed_holds(path):
     assert run(Plan.parse(path.read_text())).covered["entry acknowledged"]
@@ -87,6 +89,7 @@ def test_a_known_defect_still_applies(mutant):
         pass  # `make sim-mutants` searches for all of them
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("volume", ["ledgers", "index"])
 def test_a_rollback_across_a_compaction_is_noticed_only_because_of_its_generations(volume):
     text = f"""
@@ -112,6 +115,7 @@ def test_a_rollback_across_a_compaction_is_noticed_only_because_of_its_generatio
         list(map(run, plans))
 
 
+@pytest.mark.slow
 def test_a_plan_gives_the_same_trace_again_from_its_text():
     plan = plan_of(range(4))
     first, second = (run(each, World(0, trace=True)) for each in (plan, Plan.parse(str(plan))))

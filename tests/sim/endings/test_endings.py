@@ -15,6 +15,8 @@ from tests.sim.endings.world import World
 from tests.support.cluster import Cluster
 from tests.support.zookeeper_server import ZooKeeperServer
 
+pytestmark = pytest.mark.slow
+
 
 def _require_no_problems(results: Iterable[Result]) -> None:
     count, problems = summarize(results)

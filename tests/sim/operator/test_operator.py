@@ -9,6 +9,7 @@ from tests.sim.operator.mutants import MUTANTS
 from tests.sim.operator.plans import PROFILES, Plan, plan_of
 from tests.sim.operator.runner import run
 from tests.sim.simulation import ViolationError
+from tests.support.sweeps import sweep
 
 _SCENARIOS = sorted((Path(__file__).parent / "scenarios").glob("*.txt"))
 _FIRST_SEEDS = 5  # of each profile; `make sim-operator` runs many more
@@ -20,7 +21,7 @@ def _first_by_default(count):
 
 
 @pytest.mark.parametrize("seed", _first_by_default(_FIRST_SEEDS))
-@pytest.mark.parametrize("profile", PROFILES)
+@sweep("profile", PROFILES, every=9)
 def test_no_invariant_breaks(profile, seed):
     run(plan_of(seed, profile))
 

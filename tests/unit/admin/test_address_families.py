@@ -27,6 +27,8 @@ from tests.support.polling import eventually_async
 from tests.support.ports import free_port
 from tests.unit.admin.harness import administered_bookie
 
+pytestmark = pytest.mark.slow
+
 V4, V6 = "127.0.0.1", "::1"
 
 

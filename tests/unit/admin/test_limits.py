@@ -19,6 +19,8 @@ from bkctl.admin.rpc import server
 from bkctl.admin.v1 import admin_pb2
 from tests.unit.admin.harness import admin_address, administered_bookie, client_of, http_address
 
+pytestmark = pytest.mark.slow
+
 HTTP = {"httpServerEnabled": "true", "httpServerPort": "0", "httpServerHost": "127.0.0.1"}
 
 

@@ -30,6 +30,8 @@ from tests.support.ports import free_port
 from tests.unit.admin.harness import administered_bookie
 from tests.unit.security.certificates import write_authority, write_key
 
+pytestmark = pytest.mark.slow
+
 TOKENS = "alice: 0123456789abcdef\nbob: fedcba9876543210\n"
 RIGHTS = "alice: read, administer\nbob: read\nrole operators: all\n"
 WHO = "authentication required: use a token (bkctl.adminToken) or a client certificate"

@@ -32,7 +32,7 @@ from tests.unit.autorecovery.helpers import (
 )
 from tests.unit.client.fake_cluster import FakeChannel, FakeCluster
 
-pytestmark = pytest.mark.instant
+pytestmark = [pytest.mark.slow, pytest.mark.instant]
 
 
 @pytest.fixture(autouse=True)

@@ -20,6 +20,8 @@ from tests.unit.cli.results import item, items
 from tests.unit.cli.small_cluster import SmallCluster, small_cluster
 from tests.unit.cli.terminal_output import answer_prompts
 
+pytestmark = pytest.mark.slow
+
 PAYLOADS = [b"entry %d" % n for n in range(10)]
 GIVEN_UP = "entry 4 had no intact replica and was given up by an operator on 20"
 

@@ -17,6 +17,8 @@ from bkctl.runtime.timestamps import now_ms
 from bkctl.types import MetadataState
 from tests.unit.cli.metadata_fixtures import create_ledgers, in_store
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def operations(bkctl, uri, monkeypatch):

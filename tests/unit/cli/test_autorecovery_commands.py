@@ -15,6 +15,8 @@ from tests.unit.cli.metadata_fixtures import held_session, in_store, node, regis
 from tests.unit.cli.results import items
 from tests.unit.pulsar.broker_bytes import made_for
 
+pytestmark = pytest.mark.slow
+
 
 def mark(uri: str, **missing: str) -> None:
     """`l7="b1"`: ledger 7 lacks the copies of b1. Ledger 9 has a mark that nobody can read."""

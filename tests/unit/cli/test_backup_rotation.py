@@ -17,6 +17,8 @@ from bkctl.streams.discovery import Namespaces
 from tests.unit.cli.conftest import Bkctl
 from tests.unit.cli.json_output import items
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(autouse=True)
 def _one_backup_a_day(monkeypatch: pytest.MonkeyPatch) -> None:

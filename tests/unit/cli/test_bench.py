@@ -245,6 +245,7 @@ JOURNAL_KEYS = [
 ]  # fmt: skip
 
 
+@pytest.mark.slow
 def test_the_journal_is_measured_and_leaves_nothing(bkctl: Bkctl, tmp_path: Path) -> None:
     home = tmp_path / "disk"
     home.mkdir()

@@ -14,6 +14,7 @@ def conf(tmp_path, uri):
     return file
 
 
+@pytest.mark.slow
 def test_commands_present_the_token_of_the_file(bkctl, tmp_path, uri, conf, monkeypatch):
     (tmp_path / "token").write_text("t" * 32)
     (tmp_path / "tokens").write_text(f"operator: {'t' * 32}")

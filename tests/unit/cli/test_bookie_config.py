@@ -179,6 +179,7 @@ def test_auto_leaves_a_file_that_apache_bookkeeper_can_read(bkctl: Bkctl, conf: 
     assert conf.read_text() == FILE.replace("gcWaitTime", "# gcWaitTime")
 
 
+@pytest.mark.slow
 def test_scripts_get_the_number_of_an_automatic_setting(bkctl: Bkctl, conf: Path) -> None:
     key = "dbStorage_readAheadCacheMaxSizeMb"
     (row,) = run(bkctl, 0, "get", key)

@@ -22,6 +22,8 @@ from tests.unit.cli.results import items
 from tests.unit.offline.bookie_disks import DB, IDX, changed_ledgers, copied, untouched
 from tests.unit.pulsar.broker_bytes import made_for
 
+pytestmark = pytest.mark.slow
+
 # -- du -------------------------------------------------------------------------------------------
 
 

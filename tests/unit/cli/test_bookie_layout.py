@@ -10,6 +10,8 @@ from tests.support.golden_data import fixture_path
 from tests.unit.cli.conftest import Bkctl
 from tests.unit.offline.bookie_disks import untouched
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def home(tmp_path: Path, uri: str) -> Path:

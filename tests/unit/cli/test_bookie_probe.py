@@ -22,6 +22,8 @@ from tests.unit.cli.metadata_fixtures import in_store
 from tests.unit.cli.results import item, items
 from tests.unit.cli.threaded_bookie import ThreadedBookie
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def bookie(uri: str, tmp_path: Path) -> Iterator[ThreadedBookie]:

@@ -19,6 +19,8 @@ from tests.unit.cli.metadata_fixtures import in_store, register, unregister
 from tests.unit.cli.results import item
 from tests.unit.inspection.scripted_cluster import scripted_cluster
 
+pytestmark = pytest.mark.slow
+
 B1, B2, B3, B4 = BOOKIES = [BookieId(f"b{n}:3181") for n in (1, 2, 3, 4)]
 
 

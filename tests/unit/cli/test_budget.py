@@ -17,6 +17,8 @@ from bkctl.cli.help_text import HelpText
 from bkctl.cli.summaries import SUMMARIES
 from tests.unit.cli.conftest import Bkctl
 
+pytestmark = pytest.mark.slow
+
 LIGHT = {"bkctl", "click", "typer", "annotated_doc", "shellingham", "typing_extensions"}
 HEAVY_OF_PYTHON = {"multiprocessing", "http", "email", "urllib.request", "xml", "unittest", "tempfile"}
 

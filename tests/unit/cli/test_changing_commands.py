@@ -16,6 +16,8 @@ from tests.unit.cli.changing_fixtures import cluster, prepare_command
 from tests.unit.cli.declared_traits import PREVIEWED, TRAITS
 from tests.unit.cli.small_cluster import Nodes, SmallCluster
 
+pytestmark = pytest.mark.slow
+
 __all__ = ["cluster"]  # fixtures
 
 _RECORD = "state/"  # steps that keep what is there for `undo`: alike in all commands

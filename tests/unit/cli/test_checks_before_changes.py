@@ -11,6 +11,8 @@ from tests.support.sweeps import sweep
 from tests.unit.cli.changing_fixtures import cluster
 from tests.unit.cli.declared_traits import CHANGING, PREVIEWED, TRAITS
 
+pytestmark = pytest.mark.slow
+
 __all__ = ["cluster"]  # fixtures
 
 _USAGE_ERRORS = ("--nonsense", "--output nonsense", "--limit nonsense", "--timeout nonsense")

@@ -19,6 +19,8 @@ from tests.unit.cli.conftest import Bkctl
 from tests.unit.cli.metadata_fixtures import in_store, register
 from tests.unit.client.placement_helpers import confined
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(autouse=True)
 def _unconfigured() -> Iterator[None]:

@@ -15,6 +15,8 @@ from bkctl.localcluster.state import ClusterState, write_state
 from bkctl.metadata.identity import ClusterCheck
 from bkctl.operations import BlockingBookKeeperAdmin
 
+pytestmark = pytest.mark.slow
+
 CHANGE = "autorecovery delay 5"
 
 

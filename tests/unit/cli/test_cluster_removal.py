@@ -14,6 +14,8 @@ from tests.unit.cli.conftest import Bkctl
 from tests.unit.cli.json_output import items
 from tests.unit.cli.metadata_fixtures import create_ledgers, full, in_store, tree_of
 
+pytestmark = pytest.mark.slow
+
 __all__ = ["full"]  # a fixture
 
 BOTH = pytest.mark.parametrize("command", [("cluster", "nuke"), ("metadata", "format")])

@@ -37,6 +37,8 @@ from tests.unit.cli.changing_fixtures import cluster, prepare_command  # noqa: F
 from tests.unit.cli.declared_traits import NODES
 from tests.unit.cli.terminal_output import Terminal
 
+pytestmark = pytest.mark.slow
+
 OPTIONS = ("-u", "-C", "-c")
 DEFAULTS = ("BKCTL_METADATA_URI", "BKCTL_CONTEXT", "current", "BOOKIE_CONF")
 OF_SHELL = ("use", "repl -u", "repl -C", "repl -c")

@@ -49,6 +49,7 @@ def delete_after_prompt(bkctl, monkeypatch, meanwhile):
     return bkctl("ledger", "delete", "0")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("fault", "sessions"), [(lambda _: None, 1), (MemoryTree.expire_session, 2), (MemoryTree.suspend, 2)]
 )

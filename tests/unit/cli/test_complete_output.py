@@ -7,6 +7,8 @@ from bkctl.operations import DecommissionResult
 from tests.unit.cli.results import items
 from tests.unit.inspection.scripted_cluster import scripted_cluster
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def cluster(uri, monkeypatch):

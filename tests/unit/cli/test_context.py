@@ -13,6 +13,8 @@ from bkctl.config.security import read_client_conf
 from bkctl.errors import CorruptDataError, NotFoundError
 from tests.unit.cli.conftest import Bkctl
 
+pytestmark = pytest.mark.slow
+
 PROD = "sqlite:///nonexistent/prod.db"
 TEST = "sqlite:///nonexistent/test.db"
 

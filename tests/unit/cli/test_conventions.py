@@ -16,6 +16,8 @@ from tests.commands import CHANGES
 from tests.unit.cli.conftest import Bkctl
 from tests.unit.cli.declared_traits import CHANGING, NODES, TRAITS
 
+pytestmark = pytest.mark.slow
+
 _NODES = {" ".join(node.path): node for node in NODES if node.path[:1] != ("shell",)}
 _COMMANDS = {name: node for name, node in _NODES.items() if not isinstance(node.command, click.Group)}
 

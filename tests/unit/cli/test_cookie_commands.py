@@ -15,6 +15,8 @@ from tests.unit.cli.metadata_fixtures import in_store
 from tests.unit.cli.results import items
 from tests.unit.offline.bookie_disks import untouched
 
+pytestmark = pytest.mark.slow
+
 BOOKIE = BookieId("b1")
 
 

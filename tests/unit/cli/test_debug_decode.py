@@ -23,6 +23,7 @@ def items(bkctl: Bkctl, *words: str) -> list[dict[str, Any]]:
     return json_output.items(bkctl, "debug", "decode", *words)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("vector", WIRE, ids=lambda vector: vector["id"])
 def test_a_frame_shows_its_ids_and_no_key(vector: dict[str, Any]) -> None:
     (item,) = decoded(Kind.FRAME, bytes.fromhex(vector["expected_hex"]), None)

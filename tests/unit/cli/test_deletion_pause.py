@@ -8,6 +8,8 @@ from tests.unit.cli.conftest import Bkctl
 from tests.unit.cli.filling_bookie import ME, filling_bookie
 from tests.unit.cli.results import items
 
+pytestmark = pytest.mark.slow
+
 
 def test_a_pause_while_the_bookie_is_down_keeps_a_deletion_reversible(
     bkctl: Bkctl, uri: str, tmp_path: Path

@@ -10,6 +10,8 @@ from tests.support.polling import eventually
 from tests.unit.cli.terminal_output import WIDTH, four_bookies, terminal
 from tests.unit.cli.threaded_bookie import ThreadedBookie
 
+pytestmark = pytest.mark.slow
+
 __all__ = ["four_bookies", "terminal"]  # fixtures
 
 OPEN = MetadataState.OPEN

@@ -14,6 +14,8 @@ from tests.unit.cli.conftest import Bkctl, Result
 from tests.unit.cli.threaded_bookie import ThreadedBookie
 from tests.unit.operations.sqlite_cluster import uri_in, write_ledger
 
+pytestmark = pytest.mark.slow
+
 
 class Site:
     """A cluster whose only bookie has two ledger directories. Ledger 0 is in the first."""

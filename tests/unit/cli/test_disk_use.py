@@ -25,6 +25,8 @@ from tests.unit.cli.results import items
 from tests.unit.cli.terminal_output import WIDTH, terminal  # noqa: F401 a fixture
 from tests.unit.server.gc_world import ME
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def b(bkctl: Bkctl, uri: str, tmp_path: Path) -> Iterator[FillingBookie]:

@@ -9,6 +9,8 @@ from bkctl.config.contexts import contexts_path
 from bkctl.localcluster import tls
 from bkctl.tui.preferences import preferences_path, read_preferences
 
+pytestmark = pytest.mark.slow
+
 
 def linked(path, target, data):
     path.parent.mkdir(parents=True, exist_ok=True)

@@ -21,6 +21,8 @@ from tests.support.sweeps import sweep
 from tests.unit.cli.changing_fixtures import cluster
 from tests.unit.cli.declared_traits import NODES
 
+pytestmark = pytest.mark.slow
+
 __all__ = ["cluster"]  # fixtures
 
 COMMANDS = {" ".join(node.path): node for node in NODES if traits_of(node.command).changes}

@@ -12,6 +12,8 @@ from tests.unit.cli.conftest import Bkctl
 from tests.unit.cli.results import items
 from tests.unit.cli.threaded_bookie import ThreadedBookie
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(autouse=True)
 def _in_clear_again() -> Iterator[None]:

@@ -46,6 +46,7 @@ def test_any_bytes_come_back_by_lines(data: bytes, sizes: list[int]) -> None:
     assert not any(b"\n" in entry or len(entry) > 7 for entry in entries)
 
 
+@pytest.mark.slow
 @given(st.lists(st.binary(max_size=40), max_size=10), st.lists(st.integers(1, 30), max_size=20))
 def test_length_frames_carry_any_bytes(payloads: list[bytes], sizes: list[int]) -> None:
     stream = frame_entries(payloads, Framing.LEN)

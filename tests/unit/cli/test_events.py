@@ -21,6 +21,7 @@ from tests.unit.monitoring.fake_source import bookie_id, ledger
 from tests.unit.tui.recorded import record
 
 __all__ = ["cluster"]  # fixtures
+pytestmark = pytest.mark.slow
 
 ONE, TWO = bookie_id(0), bookie_id(1)
 DETAILS = ("user", "host", "reason", "result")

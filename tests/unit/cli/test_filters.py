@@ -21,6 +21,8 @@ from bkctl.runtime.timestamps import now_ms
 from tests.support.filter_check import check_column
 from tests.unit.cli.metadata_fixtures import in_store
 
+pytestmark = pytest.mark.slow
+
 DAY_MS = 86_400_000
 TIME = "2026-03-10T11:30:15.250Z"
 SAMPLES = {

@@ -13,6 +13,8 @@ from tests.unit.cli.json_output import items
 from tests.unit.cli.metadata_fixtures import in_store
 from tests.unit.inspection.scripted_cluster import scripted_cluster
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(autouse=True)
 def _selected(uri: str, monkeypatch: pytest.MonkeyPatch) -> None:

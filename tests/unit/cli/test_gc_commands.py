@@ -11,6 +11,8 @@ from tests.unit.cli.conftest import Bkctl
 from tests.unit.cli.results import items
 from tests.unit.offline.bookie_disks import DB, IDX, changed_ledgers, copied, untouched
 
+pytestmark = pytest.mark.slow
+
 
 def explained(bkctl: Bkctl, current: Path, *arguments: str) -> list[dict[str, Any]]:
     with untouched(current):

@@ -29,6 +29,8 @@ from tests.unit.cli.fake_cluster import put_in_place
 from tests.unit.monitoring.fake_source import ledger
 from tests.unit.package_sources import SOURCES
 
+pytestmark = pytest.mark.slow
+
 METRICS = Path(__file__).parents[1] / "admin/metrics.txt"
 OF_PROMETHEUS = {"instance", "job"}  # labels that a scrape adds
 

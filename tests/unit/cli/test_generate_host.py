@@ -56,6 +56,7 @@ def test_files_in_another_directory_come_with_a_note(bkctl: Bkctl, tmp_path: Pat
     assert f"install the .conf files in {tmp_path}," in made.err
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("line", "arguments", "message"),
     [

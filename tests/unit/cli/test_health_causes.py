@@ -30,6 +30,8 @@ from tests.unit.cli.fake_cluster import FakeMonitoredCluster
 from tests.unit.cli.health_fixtures import ONE, TWO, cluster, lose, rows
 from tests.unit.monitoring.fake_source import START_MS, bookie_id, ledger
 
+pytestmark = pytest.mark.slow
+
 __all__ = ["cluster"]
 
 

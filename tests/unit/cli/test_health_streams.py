@@ -3,7 +3,11 @@
 import json
 from pathlib import Path
 
+import pytest
+
 from tests.unit.cli.small_cluster import small_cluster
+
+pytestmark = pytest.mark.slow
 
 
 def test_a_deleted_ledger_is_reported_until_its_segment_is_truncated(tmp_path: Path) -> None:

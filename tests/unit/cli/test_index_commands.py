@@ -22,6 +22,8 @@ from tests.unit.offline.bookie_disks import (
     untouched,
 )
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.parametrize(("disk", "kind"), [(DB, "db"), (IDX, "idx")])
 def test_stats_count_what_is_there(bkctl: Bkctl, tmp_path: Path, disk: tuple[str, ...], kind: str) -> None:

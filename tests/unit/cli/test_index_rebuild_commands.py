@@ -17,6 +17,8 @@ from tests.unit.cli.conftest import Bkctl
 from tests.unit.cli.results import items
 from tests.unit.offline.bookie_disks import changed_ledgers, changed_locations, flip, untouched
 
+pytestmark = pytest.mark.slow
+
 REBUILDS = (("index", "rebuild", "locations"), ("index", "rebuild", "ledgers"), ("journal", "replay"))
 
 

@@ -12,6 +12,8 @@ from bkctl.cli.shared.command_words import parse_command
 from tests.unit.cli.declared_traits import NODES
 from tests.unit.inspection.scripted_cluster import scripted_cluster
 
+pytestmark = pytest.mark.slow
+
 # An argument with any other placeholder is expected to name a ledger, a stream or a bookie.
 OTHER_ARGUMENTS = {
     "", "A", "B", "BACKUP", "CODE", "COMMAND", "DIR", "DIRECTORY", "DURATION", "FILE", "HOST", "INSTANCE",

@@ -27,6 +27,8 @@ from tests.unit.cli.results import items
 from tests.unit.cli.threaded_bookie import ThreadedBookie
 from tests.unit.inspection.scripted_cluster import scripted_cluster
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def conf(uri, tmp_path):

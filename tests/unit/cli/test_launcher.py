@@ -18,6 +18,8 @@ from bkctl.errors import ConflictError, NotFoundError
 from bkctl.metadata.drivers.memory import MemoryStore, MemoryTree
 from tests.unit.cli.conftest import Bkctl, Result
 
+pytestmark = pytest.mark.slow
+
 CONF = Path("conf/bookkeeper.conf")
 CHECKOUT = Path(__file__).parents[3]
 

@@ -81,6 +81,7 @@ def test_a_file_that_was_cut_off_anywhere_is_continued(tmp_path: Path) -> None:
         assert found_in(path) == ENTRIES, size
 
 
+@pytest.mark.slow
 def test_a_corrupt_or_incomplete_file_is_refused(tmp_path: Path) -> None:
     path, draw = tmp_path / "x.tar", random.Random(20)
     write(ArchiveWriter(str(path)))

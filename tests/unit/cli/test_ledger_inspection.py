@@ -23,6 +23,8 @@ from tests.unit.cli.inspection_helpers import flip
 from tests.unit.cli.results import item, items
 from tests.unit.inspection.scripted_cluster import ScriptedCluster, scripted_cluster
 
+pytestmark = pytest.mark.slow
+
 OPEN, IN_RECOVERY = MetadataState.OPEN, MetadataState.IN_RECOVERY
 
 

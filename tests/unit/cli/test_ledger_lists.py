@@ -18,6 +18,8 @@ from tests.unit.cli.terminal_output import answer_prompts
 from tests.unit.cli.threaded_bookie import ThreadedBookie
 from tests.unit.inspection.scripted_cluster import scripted_cluster
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(autouse=True)
 def _selected(uri: str, monkeypatch: pytest.MonkeyPatch) -> None:

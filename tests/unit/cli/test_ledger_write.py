@@ -28,6 +28,8 @@ from tests.unit.cli.terminal_output import four_bookies
 from tests.unit.client.fake_cluster import FakeCluster
 from tests.unit.operations.sqlite_cluster import bookie, stored_ids
 
+pytestmark = pytest.mark.slow
+
 __all__ = ["four_bookies"]  # fixtures
 
 

@@ -12,6 +12,8 @@ from tests.unit.cli.changing_fixtures import cluster
 from tests.unit.cli.conftest import Bkctl
 from tests.unit.cli.small_cluster import SmallCluster
 
+pytestmark = pytest.mark.slow
+
 __all__ = ["cluster"]  # fixtures
 
 

@@ -11,6 +11,8 @@ from tests.unit.cli.results import items
 from tests.unit.inspection.scripted_cluster import ScriptedCluster, scripted_cluster
 from tests.unit.operations.bookies.restartable import poll_quickly
 
+pytestmark = pytest.mark.slow
+
 Run = Callable[..., Result]
 
 

@@ -25,6 +25,8 @@ from tests.unit.cli.metadata_fixtures import (
     tree_of,
 )
 
+pytestmark = pytest.mark.slow
+
 __all__ = ["backup", "full"]  # fixtures
 
 

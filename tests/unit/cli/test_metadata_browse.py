@@ -8,6 +8,8 @@ from tests.unit.cli.conftest import Bkctl
 from tests.unit.cli.json_output import items
 from tests.unit.cli.metadata_fixtures import full, node
 
+pytestmark = pytest.mark.slow
+
 __all__ = ["full"]  # a fixture
 
 

@@ -23,6 +23,8 @@ from tests.unit.cli.json_output import items
 from tests.unit.cli.metadata_fixtures import ENSEMBLE, create_ledgers, in_store, ledger, registered_bookies
 from tests.unit.cli.threaded_bookie import ThreadedBookie
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def ledgers(uri: str) -> list[int]:

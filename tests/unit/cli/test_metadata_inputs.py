@@ -21,6 +21,8 @@ from tests.unit.cli.conftest import Bkctl
 from tests.unit.cli.json_output import items
 from tests.unit.cli.metadata_fixtures import backup, create_ledgers, full
 
+pytestmark = pytest.mark.slow
+
 __all__ = ["backup", "full"]  # fixtures
 
 DEEP = b"[" * 100_000 + b"\n"

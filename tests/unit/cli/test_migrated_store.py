@@ -15,6 +15,8 @@ from tests.unit.cli.conftest import Bkctl
 from tests.unit.cli.declared_traits import ON_CLUSTER
 from tests.unit.cli.small_cluster import SmallCluster
 
+pytestmark = pytest.mark.slow
+
 __all__ = ["cluster"]
 
 # The example of `cluster init` changes a cluster at another root.

@@ -27,6 +27,8 @@ from tests.unit.offline.sample_files import (
     usual_log,
 )
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def home(tmp_path: Path) -> Path:

@@ -17,7 +17,7 @@ from tests.support.oxia_server import OxiaServer
 from tests.unit.cli.metadata_fixtures import in_store
 from tests.unit.inspection.scripted_cluster import scripted_cluster
 
-pytestmark = pytest.mark.fault("F61")
+pytestmark = [pytest.mark.slow, pytest.mark.fault("F61")]
 
 PROBLEM = "under-replication markers may be missing"
 DRIVERS = [

@@ -18,6 +18,8 @@ from tests.unit.cli.declared_traits import NODES
 from tests.unit.cli.results import items
 from tests.unit.cli.terminal_output import four_bookies
 
+pytestmark = pytest.mark.slow
+
 __all__ = ["four_bookies"]  # fixtures
 
 _COMMANDS = {" ".join(node.path): node.command for node in NODES if not isinstance(node.command, click.Group)}

@@ -21,6 +21,8 @@ from tests.unit.cli.conftest import Bkctl
 from tests.unit.cli.json_output import items
 from tests.unit.cli.threaded_bookie import ThreadedBookie
 
+pytestmark = pytest.mark.slow
+
 Process = subprocess.Popen[bytes]
 
 READ = ("log", "read", "jobs", "--subscriber", "me", "--raw")

@@ -45,6 +45,7 @@ def test_the_option_overrides_the_context_which_overrides_the_variable(bkctl, ur
     assert json.loads(contexts_path().read_text())["contexts"]["prod"].keys() == {"metadata_uri", "read_only"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "words",
     [
@@ -105,6 +106,7 @@ def test_only_the_contexts_file_has_the_password(bkctl, uri, url, tmp_path):
     assert files == [contexts_path()]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("line", "message"),
     [

@@ -25,6 +25,8 @@ from tests.unit.pulsar.broker_bytes import (
     schemas,
 )
 
+pytestmark = pytest.mark.slow
+
 ORDERS = "persistent://public/default/orders"
 NAME = "public/default/persistent/orders"
 OPEN = MetadataState.OPEN

@@ -13,6 +13,8 @@ from tests.unit.cli.conftest import Bkctl
 from tests.unit.cli.metadata_fixtures import in_store
 from tests.unit.cli.results import items
 
+pytestmark = pytest.mark.slow
+
 
 def mapping(uri: str, data: bytes | None = None) -> Any:
     """What the store has; `data` is written first."""

@@ -29,6 +29,8 @@ from tests.support.fuzzing import mutated_bytes
 from tests.unit.cli.conftest import Bkctl
 from tests.unit.inspection.scripted_cluster import scripted_cluster
 
+pytestmark = pytest.mark.slow
+
 
 def offered(line: str) -> list[str]:
     *words, begun = line.split(" ")

@@ -22,6 +22,8 @@ from tests.unit.cli.json_output import items
 from tests.unit.cli.metadata_fixtures import in_store, node
 from tests.unit.inspection.scripted_cluster import ScriptedCluster, scripted_cluster
 
+pytestmark = pytest.mark.slow
+
 PATH = "/ledgers/00/0000/L0042"
 
 

@@ -81,6 +81,7 @@ def written(parts, columns, options, stream):
     return stream.getvalue()
 
 
+@pytest.mark.slow
 @sweep("seeds", [range(6), range(6, 100)])
 @pytest.mark.parametrize("form", [Output.JSONL, Output.JSON, Output.CSV, Output.NAME])
 def test_lists_iterators_and_batches_have_the_plain_output(form, seeds, loops, monkeypatch):

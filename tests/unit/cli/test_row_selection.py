@@ -18,6 +18,8 @@ from tests.support.sweeps import sweep
 from tests.unit.cli.declared_traits import TRAITS
 from tests.unit.cli.listed_cluster import listed
 
+pytestmark = pytest.mark.slow
+
 __all__ = ["listed"]  # fixtures
 
 FORMATS = ("name", "jsonl", "json", "yaml", "csv", "table", "wide")

@@ -13,6 +13,8 @@ from tests.unit.cli.conftest import Bkctl, Result
 from tests.unit.cli.results import items
 from tests.unit.cli.threaded_bookie import ThreadedBookie
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def pair(uri: str, tmp_path: Path) -> Iterator[list[ThreadedBookie]]:

@@ -27,6 +27,8 @@ from tests.unit.cli.conftest import Bkctl, Result
 from tests.unit.cli.json_output import items
 from tests.unit.cli.metadata_fixtures import ENSEMBLE, in_store, registered_bookies
 
+pytestmark = pytest.mark.slow
+
 MINE = BookieId("10.0.0.1:3181")
 
 

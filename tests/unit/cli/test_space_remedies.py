@@ -30,6 +30,8 @@ from tests.unit.cli.results import items
 from tests.unit.server.gc_world import ME
 from tools.pages.health_codes import SECTIONS
 
+pytestmark = pytest.mark.slow
+
 SET, RUN = "to keep fixed limits", "machine, run"
 LONGEST_WAIT_S = 1800  # the longest interval that is suggested
 

@@ -14,6 +14,8 @@ from bkctl.errors import BookieExitCode
 from bkctl.localcluster.state import ClusterState, write_state
 from tests.unit.cli.conftest import Bkctl
 
+pytestmark = pytest.mark.slow
+
 Started = list[BookieSettings]
 
 

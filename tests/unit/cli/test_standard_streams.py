@@ -8,6 +8,8 @@ import pytest
 
 from bkctl.cli.exit_codes import ExitCode
 
+pytestmark = pytest.mark.slow
+
 
 def bkctl(*arguments: str, encoding: str = "utf-8") -> subprocess.Popen[bytes]:
     environment = os.environ | {"PYTHONIOENCODING": encoding}

@@ -9,6 +9,8 @@ from bkctl.operations import BlockingBookKeeperAdmin
 from tests.unit.cli.threaded_bookie import ThreadedBookie
 from tests.unit.operations.sqlite_cluster import write_ledger
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def bookie(bkctl, tmp_path, uri):

@@ -11,6 +11,8 @@ from bkctl.streams import BlockingLogNamespace, WriterOptions
 from tests.commands.states import killed_stream_writer
 from tests.unit.cli.small_cluster import small_cluster
 
+pytestmark = pytest.mark.slow
+
 WARNING = "may have more records from 1,0,0 on"
 COMMANDS = [
     "read {} --raw -q",

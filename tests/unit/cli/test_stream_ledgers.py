@@ -17,6 +17,8 @@ from tests.unit.cli.json_output import items
 from tests.unit.cli.metadata_fixtures import create_ledgers, in_store
 from tests.unit.inspection.scripted_cluster import ScriptedCluster, scripted_cluster
 
+pytestmark = pytest.mark.slow
+
 HOME = "/app/logs/orders/<default>"
 STREAM = "stream orders in /app/logs (segment 1; subscriber billing)"
 

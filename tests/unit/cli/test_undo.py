@@ -14,6 +14,8 @@ from tests.unit.cli.conftest import Bkctl
 from tests.unit.cli.json_output import items
 from tests.unit.cli.metadata_fixtures import create_ledgers, in_store, node
 
+pytestmark = pytest.mark.slow
+
 
 def test_a_change_is_listed_shown_put_back_and_put_back_again(bkctl: Bkctl, uri: str) -> None:
     assert bkctl("rack", "set", "/r1", "b1", "b2", "--yes", "-u", uri).code == 0

@@ -21,6 +21,8 @@ from tests.unit.cli.conftest import Bkctl, Result
 from tests.unit.cli.json_output import items
 from tests.unit.cli.metadata_fixtures import create_ledgers, in_store
 
+pytestmark = pytest.mark.slow
+
 _DELAY = "/ledgers/underreplication/lostBookieRecoveryDelay"
 _SWITCH = "/ledgers/underreplication/disable"
 _PAUSE = "/ledgers/underreplication/bkctl/deletions-paused"

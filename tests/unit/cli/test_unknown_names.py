@@ -11,6 +11,8 @@ from bkctl.cli.traits import traits_of
 from tests.unit.cli.changing_fixtures import cluster  # noqa: F401 # a fixture
 from tests.unit.cli.declared_traits import NODES
 
+pytestmark = pytest.mark.slow
+
 KINDS = re.compile(r"\b(BOOKIE|CODE|REASON|STREAM|TOPIC|DIRECTORY)\b")
 PARAMETERS = {
     f"{' '.join(node.path)}: {parameter.opts[0]}": (node, parameter)

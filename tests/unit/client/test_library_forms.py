@@ -205,6 +205,7 @@ def test_a_context_provides_its_client_file(uri: str, tmp_path: Path) -> None:
     assert asyncio.run(minimums()) == [5, 4, 5]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("form", [BlockingBookKeeper, BlockingLogNamespace])
 def test_a_client_needs_either_a_uri_or_a_known_context(uri: str, form: type) -> None:
     with pytest.raises(BadInputError, match="either"):
@@ -215,6 +216,7 @@ def test_a_client_needs_either_a_uri_or_a_known_context(uri: str, form: type) ->
         form(context="other")
 
 
+@pytest.mark.slow
 def test_a_read_only_context_reads_and_changes_nothing(uri: str) -> None:
     with pytest.raises(RefusedError):
         BlockingLogNamespace(context="protected", bind=True)
@@ -246,6 +248,7 @@ def test_a_read_only_context_reads_and_changes_nothing(uri: str) -> None:
         assert [record.payload for record in logs.reader("s")] == [b"a"]
 
 
+@pytest.mark.slow
 def test_text_is_rejected_with_advice_and_does_not_end_the_writer(uri: str) -> None:
     with (
         BlockingBookKeeper(uri) as bk,
@@ -267,6 +270,7 @@ def test_text_is_rejected_with_advice_and_does_not_end_the_writer(uri: str) -> N
         assert (ledger.append(b""), chosen.append(b"", 0), writer.write(b"")) == (0, 0, Dlsn(1, 0, 0))
 
 
+@pytest.mark.slow
 def test_an_idle_leader_learns_of_a_takeover_and_a_standby_waits(uri: str) -> None:
     async def elect() -> None:
         async with await LogNamespace.open(uri, bind=True, shape=SHAPE) as logs:

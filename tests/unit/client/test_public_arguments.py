@@ -33,6 +33,7 @@ async def nodes_below(tree, path):
     return nodes
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("owner", CLASSES, ids=lambda owner: owner.__name__)
 def test_an_invalid_argument_is_named_and_changes_nothing(owner, tmp_path):
     cluster, loop, stack = FakeCluster(3), LoopThread(), AsyncExitStack()

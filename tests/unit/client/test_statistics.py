@@ -158,6 +158,7 @@ class Workload:
         assert summary(self.logs.client.statistics().reads) == (len(sizes), sum(sizes), errors)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("streams", [False, True], ids=["ledgers", "streams"])
 @pytest.mark.parametrize("seed", range(6))
 async def test_the_counters_equal_the_results_of_a_workload_with_faults(seed, streams):

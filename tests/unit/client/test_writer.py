@@ -462,6 +462,7 @@ async def test_the_context_manager_does_not_hide_the_error_of_its_body(cluster: 
             await body(client)
 
 
+@pytest.mark.slow
 @pytest.mark.fault("F66")
 @pytest.mark.parametrize("restart_s", [2, 32, 100])
 @pytest.mark.parametrize("fault", ["down", "silent"])

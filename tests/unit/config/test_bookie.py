@@ -19,6 +19,7 @@ from tests.unit.configuration_files import INCLUDED, READ_ALIKE
 _FIELDS = {each.metadata["key"]: each.name for each in fields(BookieSettings) if each.metadata}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", READ_ALIKE)
 def test_a_file_is_read_as_java_reads_it(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, name: str) -> None:
     monkeypatch.setenv("BASE", "/elsewhere")

@@ -5,6 +5,8 @@ import re
 from dataclasses import replace
 from pathlib import Path
 
+import pytest
+
 from bkctl.config.bookie import MIB, BookieSettings, load_bookie_settings
 from bkctl.config.fields import nominal
 from bkctl.config.memory_budget import plan_memory, total_among
@@ -20,6 +22,7 @@ SIZES = {
 }
 
 
+@pytest.mark.slow
 def test_every_budget_keeps_the_set_sizes_and_fits_or_says_why_not() -> None:
     outcomes = set()
     for seed in range(300):

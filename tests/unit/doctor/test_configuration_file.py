@@ -29,6 +29,7 @@ def findings(conf, state):
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "lines",
     [

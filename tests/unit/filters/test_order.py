@@ -28,6 +28,7 @@ def test_equal_rows_keep_their_order(descending):
     assert sort_rows("bca", len, descending=descending) == ["b", "c", "a"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("period", PERIODS)
 def test_a_time_is_before_in_or_after_a_period(period):
     chance = random.Random(period)

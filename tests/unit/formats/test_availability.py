@@ -16,6 +16,7 @@ def _encoded(*groups: tuple[int, int, int, int], version: int = 0, count: int | 
     return head + b"".join(pack(">qqii", *group) for group in groups)
 
 
+@pytest.mark.slow
 @given(st.sets(st.integers(0, 200)))
 def test_round_trip_and_membership(ids: set[int]) -> None:
     one_by_one = Availability.of(sorted(ids)).encode()

@@ -25,6 +25,7 @@ def test_every_truncation_and_every_flipped_bit_is_rejected():
             fmt.decode_label(corrupt)
 
 
+@pytest.mark.slow
 @given(st.builds(PublishedLabels, GENERATIONS, st.dictionaries(st.text(), GENERATIONS)))
 def test_the_node_survives_a_round_trip(published):
     assert fmt.decode_published(fmt.encode_published(published)) == published

@@ -32,6 +32,7 @@ def test_every_changed_or_missing_byte_is_detected():
                 decode(corrupt)
 
 
+@pytest.mark.slow
 def test_random_content_with_a_valid_checksum_raises_no_other_error():
     chance, decoded = random.Random(1), 0
     for _ in range(2000):

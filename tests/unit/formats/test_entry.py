@@ -15,6 +15,8 @@ from bkctl.formats.request_v2 import HIGH_PRIORITY, RECOVERY_ADD, AddRequest, Re
 from bkctl.types import BookieId, DigestType, EntryId, LedgerMetadata, Segment
 from tests.support.packing import pack_entries
 
+pytestmark = pytest.mark.slow
+
 PROTECTING = [DigestType.CRC32, DigestType.MAC, DigestType.CRC32C]
 payload_lists = st.lists(st.binary(max_size=40), max_size=8)
 

@@ -54,6 +54,7 @@ def forms_of(bodies):
     return bodies, pack_records(bodies), memoryview(b"x" + pack_records(bodies))[1:]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("digest_type", DigestType)
 def test_a_batch_gives_the_results_of_its_single_entries(loops, digest_type):
     digester = Digester(digest_type, b"secret")
@@ -118,6 +119,7 @@ def test_arbitrary_records_are_split_alike(loops):
         assert invalid_among(loops, Digester(DigestType.DUMMY, b""), range(3), records) == [0, 1, 2]
 
 
+@pytest.mark.slow
 @given(st.lists(st.binary(max_size=9), min_size=1))
 def test_a_batch_is_a_sequence_of_its_entries(entries):
     batch = EntryBatch(memoryview(pack_records(entries)))

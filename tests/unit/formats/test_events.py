@@ -13,6 +13,7 @@ def event(time_ms, kind="bookie_ro", subject="b1", text="x" * 400):
     return Event(time_ms, Severity.WARNING, kind, subject, text)
 
 
+@pytest.mark.slow
 def test_a_frequent_event_evicts_only_its_predecessors():
     node, rare = HistoryNode(), [event(0, subject="b2"), event(1, "bookie_crashed")]
     for each in [*rare, *(event(number * fmt.WINDOW_MS) for number in range(1, 200))]:
@@ -54,6 +55,7 @@ def test_invalid_nodes_are_corrupt(data):
         fmt.decode(data)
 
 
+@pytest.mark.slow
 def test_a_mutated_node_is_corrupt_or_usable():
     node, rng = HistoryNode(), random.Random(1)
     node.add(Report(event(1, text="x"), Transition(Topic.MARKERS, "", "present")), 1)

@@ -6,6 +6,7 @@ from bkctl.errors import CorruptDataError
 from bkctl.formats.frame import FrameDecoder, pack_frame
 
 
+@pytest.mark.slow
 @given(st.lists(st.binary(max_size=50), max_size=20), st.lists(st.integers(1, 60), min_size=1))
 def test_pieces_of_any_size_give_the_same_frames(bodies: list[bytes], sizes: list[int]) -> None:
     stream = b"".join(map(pack_frame, bodies))

@@ -10,6 +10,8 @@ from bkctl.errors import CorruptDataError, MetadataSerializationError
 from bkctl.formats import ledger_metadata
 from bkctl.types import BookieId, DigestType, EntryId, LedgerMetadata, MetadataState, Segment
 
+pytestmark = pytest.mark.slow
+
 A, B, C = (BookieId(f"{name}:3181") for name in "abc")
 PLAIN = LedgerMetadata(3, 2, 2, (Segment(EntryId(0), (A, B, C)),), password=b"secret")
 HEADER = b"BookieMetadataFormatVersion\t"

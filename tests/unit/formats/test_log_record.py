@@ -71,6 +71,7 @@ def test_corruption_is_reported_and_nothing_else_happens(codec: Codec) -> None:
             pass
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("members", "sets"), [([bytes(8_000_000)], 250), ([b""] * 100_000, 3)])
 def test_the_record_sets_of_an_entry_share_one_limit(members: list[bytes], sets: int) -> None:
     one = pack_record(pack_set(members, Codec.LZ4), 1, 1, RECORD_SET)
@@ -79,6 +80,7 @@ def test_the_record_sets_of_an_entry_share_one_limit(members: list[bytes], sets:
         open_entry(seal(one * sets, Codec.LZ4))
 
 
+@pytest.mark.slow
 def test_the_largest_set_that_a_writer_accepts_is_read() -> None:
     members = [b""] * ((PAYLOAD_BYTES_MAX - 16) // 4)
     assert len(open_entry(seal(pack_record(pack_set(members), 1, 1, RECORD_SET)))) == len(members)

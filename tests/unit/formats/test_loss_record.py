@@ -16,6 +16,7 @@ PLAIN = LedgerMetadata(3, 3, 2, (Segment(EntryId(0), ENSEMBLE),), custom_metadat
 STRIPED = replace(PLAIN, write_quorum_size=2)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("step", [1, 2, 5])
 def test_set_operations_agree_with_pythons(step: int) -> None:
     chance = random.Random(step)
@@ -61,6 +62,7 @@ def test_each_entry_is_explained_with_the_date_of_its_decision() -> None:
     ]
 
 
+@pytest.mark.slow
 def test_the_record_is_bounded_and_forgets_no_entry() -> None:
     record, given_up = LossRecord(1), EntrySet(1)
     for number in range(3 * DECISIONS_MAX):

@@ -54,6 +54,7 @@ def fill(into: Any, schema: Schema, fields: Message) -> None:
             setattr(into, field.name, value)
 
 
+@pytest.mark.slow
 @settings(max_examples=150, deadline=None)
 @given(messages(LEDGER_METADATA))
 def test_protobuf_writes_the_same_bytes(fields: Message) -> None:
@@ -65,6 +66,7 @@ def test_protobuf_writes_the_same_bytes(fields: Message) -> None:
     assert json_format.MessageToDict(ORACLE.FromString(data)) == json_format.MessageToDict(oracle)
 
 
+@pytest.mark.slow
 @settings(max_examples=300, deadline=None)
 @given(st.binary(max_size=60))
 def test_any_bytes_are_read_or_refused(data: bytes) -> None:

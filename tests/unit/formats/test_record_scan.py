@@ -15,6 +15,8 @@ from bkctl.native import python_implementations
 from bkctl.types import DigestType
 from tests.support.packing import pack_entries
 
+pytestmark = pytest.mark.slow
+
 
 def record(entry_id: int, size: int = 50, digest: DigestType = DigestType.CRC32C) -> bytes:
     payload = random.Random(entry_id).randbytes(size)

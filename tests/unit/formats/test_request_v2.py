@@ -24,6 +24,8 @@ from bkctl.formats.request_v2 import (
     unpack_records,
 )
 
+pytestmark = pytest.mark.slow
+
 int64 = st.integers(-(2**63), 2**63 - 1)
 int32 = st.integers(-(2**31), 2**31 - 1)
 key = st.binary(min_size=20, max_size=20)

@@ -11,6 +11,7 @@ from bkctl.quorum.schedule import RoundRobinSchedule
 from bkctl.types import BookieIndex, DigestType
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size", range(1, 8))
 def test_each_bookie_gets_the_frames_that_the_schedule_assigns_to_it(loops: Any, size: int) -> None:
     rng, digester = random.Random(size), Digester(DigestType.CRC32C, b"")

@@ -62,6 +62,7 @@ def test_the_store_is_as_old_as_its_oldest_shard(edge, inner, oldest):
     assert fmt.oldest_generation(7, WitnessLayout((0, 1), (2,)), found) == oldest
 
 
+@pytest.mark.slow
 @given(st.builds(WitnessLayout, NAMES, NAMES), st.builds(Witness, NUMBERS, NUMBERS, NUMBERS))
 def test_both_formats_survive_a_round_trip(layout, witness):
     assert fmt.decode_layout(fmt.encode_layout(layout)) == layout
@@ -81,6 +82,7 @@ def test_a_malformed_layout_is_rejected(data):
         fmt.decode_layout(data)
 
 
+@pytest.mark.slow
 @given(st.binary() | st.text("0123456789 -").map(str.encode))
 def test_arbitrary_bytes_are_decoded_or_rejected(data):
     with suppress(CorruptDataError):

@@ -10,6 +10,8 @@ from bkctl.formats.ledger_metadata import LEDGER_METADATA
 from bkctl.formats.message import Field, Kind, Message, Schema
 from tests.unit.formats.message_strategies import messages
 
+pytestmark = pytest.mark.slow
+
 INNER = Schema(Field(1, "name", Kind.STRING))
 SCHEMA = Schema(
     Field(1, "text", Kind.STRING),

@@ -21,7 +21,7 @@ from bkctl.metadata.scan import list_children, read_nodes, scan_nodes, size_of
 from bkctl.metadata.tree_walk import TreeWalk
 from tests.unit.metadata.world import METADATA, ROOT, cluster
 
-pytestmark = pytest.mark.instant
+pytestmark = [pytest.mark.slow, pytest.mark.instant]
 
 BATCH_BYTES = 128 * 450
 LEDGER = "/ledger"  # a node that takes 450 bytes to read

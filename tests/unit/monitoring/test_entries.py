@@ -24,6 +24,8 @@ from tests.unit.inspection.scripted_cluster import scripted_cluster
 from tests.unit.monitoring.generated_entries import GeneratedLog, GeneratedReader
 from tests.unit.pulsar.broker_bytes import entry, in_batch, made_for
 
+pytestmark = pytest.mark.slow
+
 MIB = 1 << 20
 
 

@@ -317,6 +317,7 @@ def test_every_code_is_explained_and_nothing_else() -> None:
     assert codes_in_source() == EXPLANATIONS.keys()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("code", EXPLANATIONS)
 def test_the_next_command_is_one_that_there_is(code: str) -> None:
     program, *words = explain_code(code).next_for(ONE).split()

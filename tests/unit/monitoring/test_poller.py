@@ -554,6 +554,7 @@ async def test_bookies_that_are_gone_are_forgotten() -> None:
         assert again.bookies[2].space.value is None  # not that of its earlier life
 
 
+@pytest.mark.slow
 async def test_events_are_bounded() -> None:
     async with staged() as stage:
         for number in range(EVENTS_MAX + 20):

@@ -158,6 +158,7 @@ async def test_missing_input_is_never_reported_as_enough_space(settings):
     assert why_unknown("SPARE_SPACE_LOW", snapshot)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 async def test_the_sample_agrees_with_placing_every_ledger(seed):
     draw = random.Random(seed)

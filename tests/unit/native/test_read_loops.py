@@ -14,6 +14,8 @@ from bkctl.formats.request_v2 import READ_HEADER, AddResponse, ReadRequest, Read
 from bkctl.quorum.reads import Entry
 from bkctl.quorum.schedule import RoundRobinSchedule
 
+pytestmark = pytest.mark.slow
+
 REFERENCE = native.python_implementations
 SCHEDULES = [RoundRobinSchedule(size, write, 1) for size in range(1, 8) for write in range(1, size + 1)]
 

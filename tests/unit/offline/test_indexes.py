@@ -116,6 +116,7 @@ def test_holes_at_the_end_of_an_index_file_hide_no_entry(tmp_path: Path) -> None
         assert locations.last_entry_id(0x1234) == 20_000
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("at", "words"),
     [

@@ -34,6 +34,8 @@ from tests.unit.operations.sqlite_cluster import (
     write_ledger,
 )
 
+pytestmark = pytest.mark.slow
+
 PAYLOADS = [b"entry %d" % number for number in range(10)]
 
 

@@ -28,6 +28,8 @@ from tests.unit.operations.sqlite_cluster import (
     write_ledger,
 )
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(autouse=True)
 def few_skipped_ids(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -16,6 +16,8 @@ from bkctl.operations.ledgers.discard import discard_if_empty, discard_ledger
 from bkctl.operations.ledgers.reading import open_reader
 from tests.unit.operations.sqlite_cluster import EMPTY, bookie, read_ledger, stored_ids
 
+pytestmark = pytest.mark.slow
+
 PAYLOADS = {70: [b"a0", b"a1"], 71: [b"b0", b"b1", b"last payload"]}
 IMPORTS = "/ledgers/underreplication/bkctl/imports"
 

@@ -73,6 +73,7 @@ def test_hosts_come_from_declarations_and_addresses(addresses: str, declared: st
     assert hosts.declared == (set(shared.split()) if declared else set())
 
 
+@pytest.mark.slow
 def test_random_clusters_get_separate_hosts_whenever_that_is_possible() -> None:
     chance, outcomes = random.Random(1), set()
     for _ in range(250):

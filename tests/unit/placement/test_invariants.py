@@ -18,6 +18,8 @@ from bkctl.placement.zone_aware import ZoneAware
 from bkctl.quorum.schedule import RoundRobinSchedule
 from bkctl.types import BookieId, BookieIndex
 
+pytestmark = pytest.mark.slow
+
 SEEDS = range(150)
 
 

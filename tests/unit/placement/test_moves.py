@@ -63,6 +63,7 @@ def test_a_replica_on_a_bookie_that_is_not_writable_counts_where_it_is() -> None
     assert plan_moves(RackAware(), cluster, _quorums("a b e", 3), [BookieId(b) for b in "abe"]) == {}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("policy", [RackAware(), RackAware(3), RegionAware(), ZoneAware()])
 def test_replicas_that_were_moved_need_no_move(policy: PlacementPolicy) -> None:
     draw = random.Random(7)

@@ -17,6 +17,8 @@ from tests.support.sweeps import sweep
 from tests.unit.pulsar.broker_bytes import cursor, made_for, managed_ledger
 from tests.unit.pulsar.simulated_broker import ROOT, Broker, WatchedTree
 
+pytestmark = pytest.mark.slow
+
 HOUR_MS = 3_600_000
 
 

@@ -78,6 +78,7 @@ def test_responses_after_a_gap_count_once_other_bookies_have_acknowledged_the_ga
     assert acks.quorum_stored(EntryId(5)) == 5
 
 
+@pytest.mark.slow
 @given(st.integers(1, 5), st.data())
 def test_a_response_counts_if_its_bookie_has_no_gap_since_the_last_acknowledged_entry(
     size: int, data: st.DataObject
@@ -113,6 +114,7 @@ def _acknowledged(
     return acked
 
 
+@pytest.mark.slow
 @given(st.integers(1, 5), st.data())
 def test_watermarks_never_acknowledge_an_entry_before_a_model_with_sets_does(
     size: int, data: st.DataObject

@@ -87,6 +87,7 @@ _adds = st.lists(st.binary(max_size=5), min_size=1, max_size=5)
 _failures = st.sampled_from(["lose a", "lose b", "lose c", "replace", "do without", "write", "retry"])
 
 
+@pytest.mark.slow
 @settings(suppress_health_check=[HealthCheck.function_scoped_fixture])  # `loops` has no state
 @given(
     st.lists(_answers | _adds, max_size=20), st.lists(_answers | _answers | _adds | _failures, max_size=30)

@@ -57,6 +57,7 @@ def test_a_stripe_contains_the_entries_whose_write_set_includes_its_position(e: 
                     assert wanted.last_at(entry_id) == behind[-1]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(60))
 def test_gaps_match_a_check_of_every_entry(seed: int) -> None:
     drawn = random.Random(seed)
@@ -76,6 +77,7 @@ def test_gaps_match_a_check_of_every_entry(seed: int) -> None:
     assert one_by_one.end().gaps == found.gaps
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("period", [2, 3, 4, 5, 7])
 def test_periodic_runs_have_the_same_gaps_as_their_expanded_entries(period: int) -> None:
     """Java's readers take them, so others may send them."""
@@ -122,6 +124,7 @@ def test_entries_beyond_the_end_are_counted(seed: int) -> None:
         assert entries_beyond(availability, end) == sum(i > end for i in availability)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(80))
 def test_unreadable_entries_match_a_check_of_every_write_set(seed: int) -> None:
     drawn = random.Random(seed)

@@ -199,6 +199,7 @@ class _World:
         }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("delay", [False, True])
 @pytest.mark.parametrize("sizes", SIZES)
 def test_a_closed_ledger_lacks_only_replicas_that_are_recorded_as_missing(

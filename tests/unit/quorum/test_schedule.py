@@ -24,6 +24,7 @@ def test_write_sets_are_round_robin_even_for_the_largest_entry_ids(entry_id: int
     assert write_set == tuple((entry_id + i) % 5 for i in range(3))
 
 
+@pytest.mark.slow
 @given(st.integers(1, 7), st.data())
 def test_the_next_stored_entry_is_the_first_whose_write_set_has_the_index(
     size: int, data: st.DataObject
@@ -61,6 +62,7 @@ def test_a_covered_ensemble_meets_every_possible_ack_quorum() -> None:
                 assert schedule.covers_ensemble(answered) == met, (schedule, answered)
 
 
+@pytest.mark.slow
 @given(st.integers(1, 7), st.data())
 def test_a_long_poll_goes_to_a_bookie_that_also_receives_the_next_entry(
     size: int, data: st.DataObject

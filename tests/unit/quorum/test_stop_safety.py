@@ -165,6 +165,7 @@ def test_more_bookies_that_stop_never_make_it_safe(
     assert blocks(stopping) <= blocks(stopping | {more})
 
 
+@pytest.mark.slow
 @settings(max_examples=150, deadline=None)
 @given(ledgers(), st.sets(st.sampled_from(NAMES), min_size=1, max_size=3), st.sets(st.sampled_from(NAMES)))
 def test_a_restart_is_never_worse_than_a_stop(

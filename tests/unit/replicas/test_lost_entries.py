@@ -54,7 +54,7 @@ from tests.unit.autorecovery.helpers import (
 )
 from tests.unit.client.fake_cluster import FakeChannel, FakeCluster, payloads
 
-pytestmark = pytest.mark.instant
+pytestmark = [pytest.mark.slow, pytest.mark.instant]
 
 
 @dataclass

@@ -21,6 +21,7 @@ pytestmark = pytest.mark.instant
 B2 = BookieId("b2")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("damage", ["gone", "damaged"])
 async def test_one_bad_entry_is_found_where_no_entries_are_listed_and_only_it_is_copied(damage: str) -> None:
     cluster = FakeCluster(3)

@@ -80,6 +80,7 @@ class Scenario:
         return starts_s
 
 
+@pytest.mark.slow
 async def test_the_map_keeps_its_bound_and_order_and_leaves_no_task_however_it_ends():
     for seed in range(250):
         case = Scenario(seed)

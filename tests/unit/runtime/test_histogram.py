@@ -10,6 +10,7 @@ from bkctl import native
 from bkctl.runtime.histogram import Histogram
 
 
+@pytest.mark.slow
 @given(
     st.lists(st.integers(0, 2**64 - 1), min_size=1, max_size=200), st.sampled_from([1, 50, 90, 99, 99.9, 100])
 )

@@ -13,6 +13,8 @@ import pytest
 
 from bkctl.runtime.log_format import log_to, message_line, print_ready
 
+pytestmark = pytest.mark.slow
+
 
 def test_untrusted_text_cannot_add_log_lines(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(logging.getLogger(), "handlers", [])

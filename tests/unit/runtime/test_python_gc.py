@@ -9,6 +9,8 @@ import pytest
 
 from bkctl.runtime import python_gc
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(autouse=True)
 def _as_before() -> Iterator[None]:

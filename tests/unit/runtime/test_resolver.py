@@ -14,7 +14,7 @@ import pytest
 from bkctl.runtime import connection_errors, resolver
 from tests.support.polling import eventually_async
 
-pytestmark = pytest.mark.fault("F73")
+pytestmark = [pytest.mark.slow, pytest.mark.fault("F73")]
 
 
 async def test_an_address_needs_no_lookup(name_server):

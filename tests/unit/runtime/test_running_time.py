@@ -93,6 +93,7 @@ async def start(name):
     return waiting
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("before_s", "stalls_s"),
     [(0, []), (0, [3600]), (9.3, [3600]), (0, [7] * 20)],

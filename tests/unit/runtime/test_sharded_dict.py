@@ -13,6 +13,7 @@ from bkctl.runtime.sharded_dict import ShardedDict
 KEYS = st.integers(-3, 5000)
 
 
+@pytest.mark.slow
 @given(st.lists(st.tuples(KEYS, st.booleans())))
 def test_it_holds_what_a_dict_holds(changes: list[tuple[int, bool]]) -> None:
     split, plain = ShardedDict[str](), dict[int, str]()

@@ -19,7 +19,7 @@ from tests.support.sweeps import sweep
 from tests.unit.security.mutations import mutations
 
 # The cryptography package warns about certificates that it will reject in a later version.
-pytestmark = pytest.mark.filterwarnings("ignore::UserWarning")
+pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("ignore::UserWarning")]
 
 
 @pytest.mark.parametrize(

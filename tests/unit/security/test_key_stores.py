@@ -27,6 +27,7 @@ from tests.unit.security.store_forms import PEM_FORMS, short_rsa_key
 _TRIPLE_DES = pkcs12.PBES.PBESv1SHA1And3KeyTripleDESCBC
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("form", PEM_FORMS)
 @pytest.mark.parametrize("password", ["", "secret"])
 def test_text_around_pem_blocks_is_ignored(tmp_path: Path, form: str, password: str) -> None:
@@ -49,6 +50,7 @@ def test_a_bundle_trusts_every_block_that_is_not_commented_out(tmp_path: Path) -
         trusted(path)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("password", "encryption"),
     [

@@ -95,6 +95,7 @@ async def test_copies_leave_room_for_clients(tmp_path: Path, seed: int) -> None:
             assert capacity.copy_bytes < capacity.usable_bytes
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("settings", "expected"),
     [

@@ -51,6 +51,7 @@ async def test_a_flush_after_a_pause_or_a_new_journal_file_advances_the_mark(tmp
         assert not await fill_cache(server)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("scarce", [None, DirectoryRole.JOURNAL, DirectoryRole.LEDGERS])
 @pytest.mark.parametrize("cache_mib", [None, "24"], ids=["default", "set"])
 async def test_a_stalled_cache_grows_unless_its_size_is_set_or_a_disk_lacks_the_space(

@@ -158,6 +158,7 @@ def test_the_listening_host_follows_from_the_address_settings(settings: dict[str
     assert listening_host(load_bookie_settings(None, settings)) == host
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("address", "family", "reached"),
     [
@@ -206,6 +207,7 @@ def test_ledger_directories_on_one_disk_are_rejected_if_that_is_configured(tmp_p
         pass
 
 
+@pytest.mark.slow
 async def test_journal_and_ledgers_may_be_in_one_directory(tmp_path: Path) -> None:
     where, metadata = f"{tmp_path}/all", MemoryStore()
     for _ in range(2):

@@ -18,6 +18,8 @@ from tests.support.embedded_bookie import KEY, OTHER_KEY, Wire, add, entry, fenc
 from tests.support.reference_cycles import cyclic_garbage
 from tests.support.sweeps import sweep
 
+pytestmark = pytest.mark.slow
+
 OPEN, FENCED, UNKNOWN = 7, 8, 9
 POLL = {"entryId": -1, "timeOut": 1, "flag": pb.ReadRequest.ENTRY_PIGGYBACK}
 TIMES = 20

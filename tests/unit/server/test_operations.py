@@ -18,6 +18,8 @@ from bkctl.server.requests.reads import ReadProcessor
 from tests.support.embedded_bookie import KEY, OTHER_KEY, Wire, add, entry, fence, read, running_bookie
 from tests.support.polling import eventually_async
 
+pytestmark = pytest.mark.slow
+
 E = ResultCode
 
 

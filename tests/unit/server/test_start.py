@@ -28,6 +28,8 @@ from tests.support.embedded_bookie import (
 )
 from tests.support.ports import free_port
 
+pytestmark = pytest.mark.slow
+
 
 async def refusal(directory: Path, metadata: MemoryStore, **overrides: str) -> str:
     with pytest.raises(BookieStartError) as caught:

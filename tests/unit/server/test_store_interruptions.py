@@ -10,7 +10,7 @@ from bkctl.errors import MetadataUnreachableError
 from bkctl.formats import request_v2 as v2
 from tests.unit.server.gc_world import ME, described, world
 
-pytestmark = pytest.mark.simulated
+pytestmark = [pytest.mark.slow, pytest.mark.simulated]
 
 OPEN_HERE = described([ME])
 STEP_S = 3

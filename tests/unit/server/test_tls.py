@@ -43,6 +43,7 @@ class Sink:
             self.done.set_exception(error)
 
 
+@pytest.mark.slow
 def test_every_kind_of_connection_is_encrypted(tmp_path: Path, runner: asyncio.Runner) -> None:
     """With 3 MiB, each way takes many records, and the bookie's answers fill several buffers."""
     texts = authority().write_pem(tmp_path / "keys")
@@ -124,6 +125,7 @@ def test_requests_in_plaintext_behind_start_tls_are_never_taken(tmp_path: Path) 
     asyncio.run(scenario())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("bookie", "client", "reason"),
     [

@@ -21,6 +21,8 @@ from tests.support.polling import eventually_async
 from tests.unit.storage.faulty_fs import FaultyFs
 from tests.unit.storage.small_bookie import KEY, Bookie, entry_of, opened
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(autouse=True, params=[False, True], ids=["copied", "left in journals"])
 def _entries_stay(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:

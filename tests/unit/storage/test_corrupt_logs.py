@@ -17,6 +17,8 @@ from tests.support.collection import delete_dead
 from tests.support.ledger_directory import KEY, Disk
 from tests.support.packing import pack_entries
 
+pytestmark = pytest.mark.slow
+
 MIB = 1 << 20
 FILLER, DEAD, LIVE, OTHER, LONE, ELSEWHERE = range(6)
 KINDS = ["sealed", "sealed by Apache", "unsealed", "former journal"]

@@ -124,6 +124,7 @@ def test_entries_that_are_far_apart_are_all_prefetched_before_the_first_read(
     assert asked == [("read", places[0])]
 
 
+@pytest.mark.slow
 def test_random_entries_survive_flush_and_reopen(
     directory: DirectoryStorage, reopened: Callable[[], DirectoryStorage]
 ) -> None:
@@ -324,6 +325,7 @@ def test_a_deleted_ledger_is_gone_from_caches_and_disk(
     assert list(directory.loader.load_entry_ids(2)) == [0, 1, 2]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("rotate_at", [1, 2, 3])
 def test_t9_a_recreated_ledger_keeps_its_new_entries_and_none_of_the_old(
     directory: DirectoryStorage, reopened: Callable[[], DirectoryStorage], rotate_at: int
@@ -463,6 +465,7 @@ def test_a_write_cache_forgets_all_of_a_ledger_and_nothing_of_its_neighbours() -
     assert cache.sorted_records()[0].tolist() == [entry_key(*pair) for pair in ids if pair[0] != 255]
 
 
+@pytest.mark.slow
 def test_records_are_sorted_by_ledger_and_entry_across_all_steps_of_the_sort(
     loops: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -481,6 +484,7 @@ def test_records_are_sorted_by_ledger_and_entry_across_all_steps_of_the_sort(
 # The facade
 
 
+@pytest.mark.slow
 def test_ledgers_spread_over_directories_and_stay_there(tmp_path: Path) -> None:
     for _ in range(2):
         storage = LedgerStorage(settings(tmp_path, directories=3), OsFs())

@@ -82,6 +82,7 @@ def log(tmp_path):
         yield Log(disk)
 
 
+@pytest.mark.slow
 @DIGESTS
 @pytest.mark.parametrize("sealed", [True, False])
 @pytest.mark.parametrize("rewrite", [True, False])

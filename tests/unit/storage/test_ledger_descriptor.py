@@ -62,6 +62,7 @@ def test_many_keys_do_not_stay_in_memory_for_ever() -> None:
     assert len(ledgers._shared._states) <= 1000
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("_frozen")
 def test_many_loaded_ledgers_are_excluded_from_the_cyclic_garbage_collector(
     monkeypatch: pytest.MonkeyPatch,

@@ -29,6 +29,7 @@ def test_each_mib_holds_at_most_2048_entries(loops):
     assert all(map(cache.get, keys[-1000:]))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size_bytes", [0, 50, 3000, 40_000])
 def test_random_operations_leave_nothing_stale(loops, size_bytes):
     chance, cache = random.Random(size_bytes), loops.ReadCache(size_bytes)

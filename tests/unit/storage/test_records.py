@@ -62,6 +62,7 @@ def some(directory: DirectoryStorage, ledger_id: int, first: int, count: int, by
     return entries
 
 
+@pytest.mark.slow
 def test_a_batch_returns_the_stored_entries_from_any_cache_or_log(directory: DirectoryStorage) -> None:
     rng = random.Random(7)
     stored: dict[int, dict[int, bytes]] = {1: {}, 2: {}, 3: {}}
@@ -169,6 +170,7 @@ def test_cached_records_have_the_same_layout_as_on_disk(directory: DirectoryStor
     assert (b"".join(slices), count) == (pack_records(entries), 3)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("again", [None, 0, 1, 20, 39])
 @pytest.mark.parametrize("bytes_max", [1, 36 * 8, 36 * 9 - 1, 36 * 20, 1 << 20])
 def test_a_batch_of_equal_sized_records_follows_the_index_if_one_was_added_again(

@@ -14,6 +14,7 @@ from bkctl.storage.write_cache import WriteCache
 LEDGER_IDS = (0, 1, 255, 256, 1 << 32, 2**63 - 1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 def test_the_index_agrees_with_a_dict_through_growth_replacements_and_deletions(
     loops: Any, seed: int

@@ -15,7 +15,7 @@ from bkctl.streams.lookup_timeout import lookup_timeout
 from bkctl.streams.small_segments import AHEAD_BYTES_MAX
 from tests.support.narrow_link import DistantCluster
 
-pytestmark = pytest.mark.instant
+pytestmark = [pytest.mark.slow, pytest.mark.instant]
 
 
 @asynccontextmanager

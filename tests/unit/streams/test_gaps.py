@@ -33,6 +33,8 @@ from tests.sim.streams.fault_free import play, played
 from tests.sim.streams.ledgers import SimReader
 from tests.sim.streams.simulation import Simulation
 
+pytestmark = pytest.mark.slow
+
 COUNT = 12
 
 

@@ -8,6 +8,8 @@ from bkctl.streams import LogNamespace
 from bkctl.streams.lock import WriterLock
 from tests.support.bookie_process import bkctl
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.parametrize("released", ["never", "before the check", "during the check"])
 async def test_a_check_acquires_an_expired_lock_again_unless_it_was_released(tmp_path, released):

@@ -16,6 +16,8 @@ from bkctl.streams import Dlsn, WriterOptions
 from bkctl.types import LedgerMetadata
 from tests.sim.streams.fault_free import play, played
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.parametrize("state", ["empty", "open", "completed"])
 @pytest.mark.parametrize("how", ["poll", "poll without follows", "same iterator", "new iterator"])

@@ -30,6 +30,7 @@ async def led_stream(cluster):
             yield logs, leader
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("sizes", [(3, 3, 2), (3, 2, 2), (2, 2, 2), (3, 3, 1)], ids=str)
 def test_a_takeover_succeeds_exactly_if_it_can_write(sizes):
     async def program(states):

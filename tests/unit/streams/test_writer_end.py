@@ -54,6 +54,7 @@ async def produce(writer, outcomes):
             await asyncio.sleep(0.004)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("segment_bytes", [100, 1 << 20])
 @pytest.mark.parametrize("method", ["flush", "wait_visible", "close", "end_stream"])
 async def test_a_wait_ends_while_another_task_keeps_appending(method, segment_bytes):

@@ -33,6 +33,7 @@ async def write_segments(logs, count):
             await writer.write(b"record")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("error_days", [-3650, -30, 30, 3650])
 @pytest.mark.parametrize("wrong", ["writer", "deleter", "both clients", "store then", "store now", "store"])
 def test_segments_expire_on_time(wrong, error_days):

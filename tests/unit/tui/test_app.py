@@ -15,6 +15,8 @@ from bkctl.tui.table import Column, RowTable
 from tests.unit.tui.recorded import DIES_AT, WATCHED
 from tests.unit.tui.stage import Stage, later, play, replayed, still
 
+pytestmark = pytest.mark.slow
+
 KEYS = {
     "1": "Overview",
     "2": "Bookies",

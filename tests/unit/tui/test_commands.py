@@ -30,6 +30,7 @@ SELECTIONS = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("selection", SELECTIONS, ids=lambda selection: selection.title)
 def test_every_action_is_a_valid_command_for_all_selected_rows(selection):
     actions = actions_on(selection)
@@ -158,6 +159,7 @@ def test_a_check_shows_its_output_as_text_and_stops_when_it_is_closed(last):
     play(still(last, commands=commands)[0], story, (80, 24))
 
 
+@pytest.mark.slow
 def test_a_change_shows_its_dry_run_prompts_and_offers_its_undo(last):
     undo = ("undo", "apply", "run-1")
     commands = FakeCommands(prompt="Type the number of ledgers to continue: ", outcome=Outcome(0, undo))

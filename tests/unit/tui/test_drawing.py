@@ -60,6 +60,7 @@ def test_what_is_too_long_loses_what_says_least() -> None:
     assert numbers.tail("public/default/payments", 14) == "…/payments"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("style", graphs.STYLES)
 @pytest.mark.parametrize("series", [[], [None], [0], [1, 2, 3], [None, 5, None, 5.0], [3.0] * 500])
 @pytest.mark.parametrize(("width", "height"), [(1, 1), (7, 1), (30, 4)])

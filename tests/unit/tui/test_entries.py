@@ -146,6 +146,7 @@ def test_a_search_wraps_around_and_can_be_cancelled(last):
     browsing(last, reader, story)
 
 
+@pytest.mark.slow
 def test_a_payload_stays_text_in_every_form(last):
     async def story(stage):
         await at(stage, 0)

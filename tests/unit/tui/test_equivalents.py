@@ -17,6 +17,8 @@ from tests.support.sweeps import sweep
 from tests.unit.cli.listed_cluster import listed
 from tests.unit.tui.stage import play, still
 
+pytestmark = pytest.mark.slow
+
 __all__ = ["listed"]  # fixtures
 
 LEDGER_TERMS = [

@@ -51,6 +51,7 @@ def test_the_overview_shows_bookies_ledgers_events_and_a_time_axis(
     play(replayed(recording), story, size)
 
 
+@pytest.mark.slow
 def test_a_healthy_cluster_has_no_problems_box(recording: Path) -> None:
     async def story(stage: Stage) -> None:
         assert "PROBLEM" not in stage.text

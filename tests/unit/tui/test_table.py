@@ -8,6 +8,8 @@ from textual.app import App, ComposeResult
 from bkctl.tui.table import Column, RowTable
 from tests.unit.tui.virtual_app import run_app
 
+pytestmark = pytest.mark.slow
+
 Row = tuple[int, str]
 
 

@@ -21,6 +21,8 @@ from bkctl.runtime.sharded_dict import ShardedDict
 from bkctl.wire.add_run import end_of_same, rejected_responses
 from tests.support.sweeps import sweep
 
+pytestmark = pytest.mark.slow
+
 KEY = bytes(range(20))
 HEADER = 0x02010000
 RECOVERY = HEADER | RECOVERY_ADD

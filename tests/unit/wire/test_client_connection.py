@@ -80,6 +80,7 @@ def test_adds_on_each_of_many_ledgers_are_one_event() -> None:
     ]
 
 
+@pytest.mark.slow
 @settings(suppress_health_check=[HealthCheck.function_scoped_fixture])  # `loops` has no state
 @given(
     st.lists(
@@ -354,6 +355,7 @@ reads = st.builds(
 )
 
 
+@pytest.mark.slow
 @given(st.lists(adds | reads, max_size=30), st.lists(st.integers(1, 70), min_size=1, max_size=8))
 def test_events_do_not_depend_on_how_the_stream_is_cut(
     responses: list[AddResponse | ReadResponse], sizes: list[int]

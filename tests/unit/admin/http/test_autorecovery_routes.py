@@ -4,11 +4,15 @@ from functools import partial
 from pathlib import Path
 from unittest.mock import patch
 
+import pytest
+
 from bkctl.admin.http.command_runner import CommandRunner
 from bkctl.server.start_stop import BookieServer
 from bkctl.types import BookieId, LedgerId
 from tests.support.http_client import HTTP, http_request
 from tests.unit.admin.harness import administered_bookie, http_address
+
+pytestmark = pytest.mark.slow
 
 BASE = "/api/v1/autorecovery"
 

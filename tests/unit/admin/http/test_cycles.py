@@ -13,6 +13,8 @@ from bkctl.admin.http.server import HttpServer
 from bkctl.errors import NotFoundError
 from tests.support.reference_cycles import cyclic_garbage
 
+pytestmark = pytest.mark.slow
+
 _HEAD = b" HTTP/1.1\r\nHost: localhost\r\n"
 _LAST = b"Connection: close\r\n\r\n"
 REQUESTS = {

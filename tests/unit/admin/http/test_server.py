@@ -29,6 +29,8 @@ from tests.support.polling import eventually_async
 from tests.support.ports import free_port
 from tests.unit.admin.harness import administered_bookie, http_address
 
+pytestmark = pytest.mark.slow
+
 PROMETHEUS = {
     "statsProviderClass": "org.apache.bookkeeper.stats.prometheus.PrometheusMetricsProvider",
     "prometheusStatsHttpAddress": "127.0.0.1",

@@ -19,6 +19,8 @@ from tests.support.embedded_bookie import KEY, OWN_DISK, Wire, add, entry, fence
 from tests.support.polling import eventually_async
 from tests.unit.server.scrub.cluster import running_pair
 
+pytestmark = pytest.mark.slow
+
 
 def value(server, name, success="true"):
     """Return the sum of a metric's series."""

@@ -13,6 +13,8 @@ from tests.support.link import silent_relay
 from tests.support.polling import eventually_async
 from tests.unit.admin.harness import admin_address, administered_bookie
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def frequent_probes(monkeypatch):

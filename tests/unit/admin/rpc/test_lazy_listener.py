@@ -56,6 +56,7 @@ def test_what_either_side_says_before_they_are_joined_reaches_the_other() -> Non
     service.transport.write.assert_called_once_with(b"preface")  # type: ignore[attr-defined]
 
 
+@pytest.mark.slow
 async def test_a_bookie_stops_beside_a_caller_that_stays(tmp_path: Path) -> None:
     async with administered_bookie(tmp_path) as server:
         client = client_of(server)

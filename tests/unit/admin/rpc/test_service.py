@@ -35,6 +35,8 @@ from tests.support.embedded_bookie import KEY, Wire, add, fence, metadata_store,
 from tests.support.ports import free_port
 from tests.unit.admin.harness import admin_address, administered_bookie, client_of
 
+pytestmark = pytest.mark.slow
+
 BOOKIE = BookieId("bookie-1")
 
 

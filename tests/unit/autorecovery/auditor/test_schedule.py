@@ -90,6 +90,7 @@ async def test_a_check_without_an_answer_is_not_complete(cluster: FakeCluster) -
         assert await marked_ledgers(client) == {}
 
 
+@pytest.mark.slow
 async def test_an_interrupted_check_continues_where_it_was(cluster, monkeypatch):
     ledger_ids = [await cluster.closed_ledger(1) for _ in range(64)]
     async with cluster.client() as client:

@@ -34,6 +34,7 @@ async def loaded(store):
     return backlog
 
 
+@pytest.mark.slow
 async def test_a_round_takes_the_newest_ledgers_and_the_next_process_the_rest():
     async with FakeCluster(2).client() as client:
         await create(store := client.metadata, range(1500))

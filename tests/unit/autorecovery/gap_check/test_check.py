@@ -18,7 +18,7 @@ from tests.support.maintenance import use_loop_clock
 from tests.unit.autorecovery.helpers import B1, B2, marked_ledgers, new_fragment_replicator, read_metadata
 from tests.unit.client.fake_cluster import FakeChannel, FakeCluster
 
-pytestmark = [pytest.mark.instant, pytest.mark.fault("F78")]
+pytestmark = [pytest.mark.slow, pytest.mark.instant, pytest.mark.fault("F78")]
 
 _TWO_ROUNDS_S = 21
 

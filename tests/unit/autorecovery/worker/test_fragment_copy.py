@@ -63,6 +63,7 @@ def down_during_first_call(monkeypatch, bookie, name):
     monkeypatch.setattr(EntryCopier, name, while_down)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(16))
 async def test_only_missing_corrupt_and_stale_entries_are_written(seed):
     chance = random.Random(seed)

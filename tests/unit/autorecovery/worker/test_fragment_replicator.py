@@ -76,6 +76,7 @@ async def a_move() -> AsyncIterator[Move]:
         yield Move(cluster, client, ledger_id, metadata, metadata.last_segment.ensemble[0], target)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("listing", ["lists", "gives no list", "is in limbo"])
 @sweep("dropped", [range(ENTRIES), [0], [137], [ENTRIES - 1]])
 async def test_entries_that_the_target_dropped_are_copied_again(

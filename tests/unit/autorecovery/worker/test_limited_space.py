@@ -35,7 +35,7 @@ from tests.unit.autorecovery.helpers import (
 )
 from tests.unit.client.fake_cluster import FakeBookie, FakeCluster, FakePool
 
-pytestmark = pytest.mark.instant
+pytestmark = [pytest.mark.slow, pytest.mark.instant]
 SIZE = 42_000  # covers one replica of `write`
 
 

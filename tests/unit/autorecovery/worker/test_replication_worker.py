@@ -37,7 +37,7 @@ from tests.unit.autorecovery.helpers import (
 )
 from tests.unit.client.fake_cluster import FakeBookie, FakeChannel, FakeCluster, FakePool, payloads
 
-pytestmark = pytest.mark.instant
+pytestmark = [pytest.mark.slow, pytest.mark.instant]
 
 B1, B2, B3, B4 = (BookieId(f"b{n}") for n in (1, 2, 3, 4))
 

@@ -68,6 +68,7 @@ def target(monkeypatch):
     return target
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(12))
 async def test_competing_processes_complete_what_fits_and_begin_nothing_else(target, seed):
     draw = random.Random(seed)

@@ -43,6 +43,7 @@ async def add_spare(cluster, store):
     await store.tree.create(f"{store.root}/available/{B4}")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("expires", [False, True])
 @pytest.mark.parametrize(
     "awaited", ["marker", "marker in an empty parent", "spare", "space", "lock", "switch"]

@@ -14,7 +14,7 @@ from bkctl.quorum.schedule import RoundRobinSchedule
 from bkctl.replicas.reader import ReplicaReader
 from tests.unit.client.fake_cluster import FakeChannel, FakeCluster, payloads
 
-pytestmark = pytest.mark.instant
+pytestmark = [pytest.mark.slow, pytest.mark.instant]
 every_shape = pytest.mark.parametrize(
     ("size", "write"), [(size, write) for size in range(1, 8) for write in range(1, size + 1)]
 )

@@ -10,7 +10,7 @@ from bkctl.client.read.read_ahead import ReadAhead
 from bkctl.quorum.spans import Extent, ReadLimits
 from bkctl.types import BookieId, EntryId, LedgerMetadata, Segment
 
-pytestmark = [pytest.mark.instant, pytest.mark.fault("F75")]
+pytestmark = [pytest.mark.slow, pytest.mark.instant, pytest.mark.fault("F75")]
 
 LARGE = 4_000_000
 LIMITS = ReadLimits(batch_entries=500, batch_bytes=1 << 20, batches=4)

@@ -46,6 +46,7 @@ async def test_the_connections_of_both_protocol_versions_authenticate(tmp_path: 
         await pool.close()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("user", "password"), [("hd", "wrong"), ("mallory", "testpwd"), ("eve", "evepwd")])
 async def test_a_rejection_is_not_a_lost_connection(user: str, password: str, tmp_path: Path) -> None:
     async with running_bookie(tmp_path, **with_logins(tmp_path)) as server:

@@ -60,6 +60,7 @@ async def add_for(seconds, cluster, client, ledger):
         await asyncio.sleep(0.01)
 
 
+@pytest.mark.slow
 @sweep("kind", _OUTAGES)
 async def test_a_failed_bookie_is_replaced_while_adds_continue(monkeypatch, kind):
     cluster = FakeCluster(4)

@@ -143,6 +143,7 @@ class _History:
         assert (self.batched.pending_entries, self.batched.pending_bytes) == (0, 0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("shape", SHAPES, ids=lambda shape: "/".join(map(str, shape)))
 def test_the_loops_agree_with_the_general_path_and_wait_for_the_ack_quorum(
     loops: Any, shape: tuple[int, ...]

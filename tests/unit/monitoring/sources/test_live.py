@@ -26,6 +26,8 @@ from bkctl.types import BookieId, EntryId, LedgerId, LedgerMetadata, MetadataSta
 from tests.unit.monitoring.fake_source import ledger
 from tests.unit.monitoring.registrations import ALIVE, LOST, READONLY, new_store, register, with_bookies
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(params=["memory", "sqlite"])
 def uri(request: pytest.FixtureRequest, tmp_path: Path) -> str:

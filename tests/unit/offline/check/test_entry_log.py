@@ -12,6 +12,8 @@ from bkctl.offline.entry_logs import entries
 from bkctl.types import DigestType
 from tests.unit.offline.sample_files import PASSWORD, entries_of, flipped, framed, log_bytes, usual_log
 
+pytestmark = pytest.mark.slow
+
 USUAL = usual_log()
 MAP_AT = fmt.unpack_header(USUAL).ledgers_map_offset
 

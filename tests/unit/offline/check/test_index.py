@@ -24,6 +24,8 @@ from tests.unit.offline.bookie_disks import (
     untouched,
 )
 
+pytestmark = pytest.mark.slow
+
 
 def checked(
     current: Path, ledger_id: int | None = None, **settings: bool

@@ -26,6 +26,8 @@ from tests.unit.offline.bookie_disks import changed_ledgers, untouched
 from tests.unit.offline.index_helpers import KEY, disk, known, places
 from tests.unit.offline.sample_files import entries_of, flipped, journal_bytes, log_bytes, usual_journal
 
+pytestmark = pytest.mark.slow
+
 FIRST = entry_log.FIRST_POSITION + entry_log.SIZE_BYTES
 
 

@@ -22,6 +22,8 @@ from bkctl.storage.ledger_storage import StorageSettings
 from tests.unit.offline.bookie_disks import changed_ledgers, untouched
 from tests.unit.offline.sample_files import entries_of, flipped, framed, journal_bytes, usual_journal
 
+pytestmark = pytest.mark.slow
+
 KEY = b"k" * 20
 
 

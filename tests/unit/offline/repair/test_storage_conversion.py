@@ -17,6 +17,8 @@ from tests.support.golden_data import fixture_path
 from tests.unit.offline.bookie_disks import changed_ledgers, changed_locations, untouched
 from tests.unit.offline.interrupted_fs import KilledError, MortalFs
 
+pytestmark = pytest.mark.slow
+
 SORTED = ("bookie-sorted",)
 DB = ("bookies-clean", "b1")
 

@@ -36,6 +36,8 @@ from tests.support.maintenance import release, reserve
 from tests.unit.cli.inspection_helpers import flip
 from tests.unit.cli.small_cluster import SmallCluster, small_cluster
 
+pytestmark = pytest.mark.slow
+
 _EXAMPLE = Path(__file__).parents[4] / "examples/decommission_bookie.py"
 
 

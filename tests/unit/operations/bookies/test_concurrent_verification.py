@@ -14,6 +14,8 @@ from tests.support.polling import eventually_async
 from tests.unit.cli.inspection_helpers import flip
 from tests.unit.cli.small_cluster import SmallCluster, small_cluster
 
+pytestmark = pytest.mark.slow
+
 LEDGERS = list(range(1, 73))
 
 

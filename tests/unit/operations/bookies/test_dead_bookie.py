@@ -17,6 +17,8 @@ from tests.support.maintenance import reserve
 from tests.support.module_time import shorten_sleeps
 from tests.unit.cli.small_cluster import SmallCluster, small_cluster
 
+pytestmark = pytest.mark.slow
+
 COOKIE = "/ledgers/cookies/b"
 
 

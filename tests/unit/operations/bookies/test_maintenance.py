@@ -25,6 +25,8 @@ from bkctl.operations.bookies import space_check
 from tests.conformance.tree_drivers import Driver, MemoryDriver
 from tests.unit.operations.bookies.restartable import poll_quickly, restartable_cluster
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(autouse=True)
 def quickly(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -23,6 +23,8 @@ from tests.conformance.tree_drivers import Driver, MemoryDriver
 from tests.support.sweeps import sweep
 from tests.unit.operations.bookies.restartable import RestartableCluster, poll_quickly, restartable_cluster
 
+pytestmark = pytest.mark.slow
+
 ALL = ["b0", "b1", "b2", "b3"]
 Restart = Callable[[BookieId], Awaitable[object]]
 

@@ -19,6 +19,8 @@ from bkctl.types import LedgerMetadata, Segment
 from tests.sim.bookie_node import MemoryStorage
 from tests.support.embedded_bookie import KEY, OTHER_KEY, WITHOUT_HISTORY, add
 
+pytestmark = pytest.mark.slow
+
 CASES_PER_RULE = 60
 QUEUED_BYTES_MAX = 1 << 20
 SCHEDULE = RoundRobinSchedule.of(LedgerMetadata(1, 1, 1, (Segment(0, ("bookie-1",)),)))

@@ -93,6 +93,7 @@ async def test_entries_that_a_recovery_has_sent_here_do_not_entitle_the_bookie_t
         assert (await wire.ask(read(7, 1))).rc == ResultCode.ENOENTRY.rc
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("case", "expected"),
     [
@@ -143,6 +144,7 @@ def batch_fence(ledger_id, entry_id):
     return v2.BatchReadRequest(v2.FENCING, ledger_id, entry_id, 1, 10, 1000, KEY)
 
 
+@pytest.mark.slow
 @pytest.mark.fault("F12")
 @pytest.mark.parametrize("request_of", [fence, batch_fence])
 @pytest.mark.parametrize("outage_s", [3, 60, ABANDONED_S + 10])
@@ -162,6 +164,7 @@ async def test_waiting_denials_get_no_error_and_block_no_other_request(tmp_path,
             assert {response.rc for response in responses} == {ResultCode.ENOENTRY.rc}
 
 
+@pytest.mark.slow
 async def test_a_mass_failover_waits_within_the_memory_budget_and_reads_in_batches(tmp_path):
     settings = {"bkctl.checkFirstAdds": "true", "bkctl.heldBytesMaxPerConnection": str(1 << 20)}
     async with running_bookie(tmp_path, **settings) as server:

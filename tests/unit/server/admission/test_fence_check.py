@@ -142,6 +142,7 @@ def test_an_entry_belongs_here_once_its_segment_ended_and_its_write_set_names_th
     assert [entry_id for entry_id in range(20) if verdict.belongs_here(entry_id)] == here
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("metadata", "rc"), [(OPEN, 0), (MOVED_AWAY, 101), (IN_RECOVERY, 104), (CLOSED, 104), (None, 104)]
 )
@@ -156,6 +157,7 @@ async def test_the_state_and_ensemble_of_a_ledger_determine_the_result_of_its_fi
             assert c.server.bookie.storage.ledger(7) is None, "a refused add leaves nothing behind"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("known", ["unknown", "fenced", "limbo", "fenced, in limbo"])
 async def test_a_closed_ledger_accepts_only_the_entries_up_to_its_end(tmp_path: Path, known: str) -> None:
     """In one run: an entry that comes late does not open the ledger to what is behind its end."""
@@ -237,6 +239,7 @@ async def test_pipelined_adds_wait_together_and_get_their_responses_in_order(tmp
         assert [(a.rc, a.entry_id) for a in answers] == [(0, entry_id) for entry_id in range(50)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("version", [2, 3])
 async def test_pipelined_adds_that_waited_are_journaled_as_a_run(tmp_path: Path, version: int) -> None:
     """One by one, 4,000 adds held the event loop for 0.3 s at the begin of each ledger."""
@@ -258,6 +261,7 @@ async def test_pipelined_adds_that_waited_are_journaled_as_a_run(tmp_path: Path,
         assert journal.appended <= 5
 
 
+@pytest.mark.slow
 @pytest.mark.real_machine
 async def test_held_adds_that_exceed_the_write_cache_are_all_stored(tmp_path: Path) -> None:
     payload = bytes(200_000)
@@ -402,6 +406,7 @@ async def read_rc(wire, kind):
     return (await wire.ask(read(7, 0) if kind == "v2" else v2.BatchReadRequest(0, 7, 0, 1, 10, 1000))).rc
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["v2", "batch", "v3"])
 @pytest.mark.parametrize("metadata", [OPEN, CLOSED, None], ids=["open", "closed", "deleted"])
 async def test_a_read_does_not_overtake_the_held_adds_of_a_new_ledger(tmp_path, monkeypatch, metadata, kind):
@@ -456,6 +461,7 @@ WAITS = None
 ELSEWHERE = OPEN.with_segments((Segment(EntryId(0), (OTHER,)),))
 
 
+@pytest.mark.slow
 @pytest.mark.fault("F12")
 @pytest.mark.parametrize("outage", ["slow", "unreachable"])
 @pytest.mark.parametrize("has_entries", [True, False])

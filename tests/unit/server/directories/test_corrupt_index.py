@@ -29,7 +29,7 @@ from tests.unit.server.directories.helpers import (
 )
 from tests.unit.server.scrub.cluster import flip
 
-pytestmark = pytest.mark.fault("F57")
+pytestmark = [pytest.mark.slow, pytest.mark.fault("F57")]
 NO_TIMEOUTS = ClientSettings(add_timeout_ms=600_000, read_timeout_ms=600_000, connect_timeout_ms=600_000)
 
 

@@ -39,7 +39,7 @@ from tests.support.polling import eventually_async
 from tests.support.sweeps import sweep
 from tests.unit.server.directories.helpers import ME, OFFLINE, ONLINE, UNKNOWN, Site, create_ledger, states
 
-pytestmark = pytest.mark.simulated
+pytestmark = [pytest.mark.slow, pytest.mark.simulated]
 
 ACCEPT_EMPTY = {"dataIntegrityChecking": "true", "dataIntegrityStampMissingCookies": "true"}
 VOLUMES = ("journal-0", "journal-1", "disk-0", "disk-1", "index-0", "index-1")

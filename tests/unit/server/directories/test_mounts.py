@@ -54,6 +54,7 @@ async def test_a_first_start_needs_every_disk(mount, tmp_path, key):
     assert os.listdir(tmp_path) == ["fstab"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("accept_empty", ["false", "true"])
 async def test_a_directory_is_offline_until_its_disk_is_mounted(mount, tmp_path, accept_empty):
     site = Site(tmp_path, dataIntegrityChecking=accept_empty, dataIntegrityStampMissingCookies=accept_empty)

@@ -51,6 +51,7 @@ async def check_only_one_serves(server: BookieServer, lost: int, entry_id: int) 
         assert (await wire.ask(request)).rc == (EIO if request.flags else UNKNOWN)
 
 
+@pytest.mark.slow
 @pytest.mark.fault("F50")
 @pytest.mark.fault("F51")
 @pytest.mark.parametrize("lost", [0, 1])
@@ -136,6 +137,7 @@ async def test_a_separate_index_directory_takes_its_ledger_directory_offline(tmp
         await check_only_one_serves(server, 1, 1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("failing", "number"),
     [("disk-", errno.EIO), ("disk-1", errno.ENOSPC), ("disk-1", errno.EMFILE)],

@@ -75,6 +75,7 @@ async def test_clients_continue_and_autorecovery_moves_the_replicas(tmp_path: Pa
             assert (await parts.checker.check(ledger_id, metadata, registered)).fragments == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("number", [0, pytest.param(1, marks=pytest.mark.real_machine)])
 async def test_an_empty_directory_gets_its_entries_back(tmp_path: Path, number: int) -> None:
     site, guard = Site(tmp_path), tmp_path / "journal/current" / GUARD_NAME
@@ -122,6 +123,7 @@ async def test_an_old_disk_is_stale_even_if_a_crash_left_later_epochs_on_it(tmp_
         assert states(server) == [OFFLINE, ONLINE]
 
 
+@pytest.mark.slow
 async def test_fences_and_tombstones_survive_without_metadata(tmp_path: Path) -> None:
     site = Site(tmp_path)
     async with site.bookie() as server:
@@ -224,6 +226,7 @@ async def test_a_disk_that_was_replaced_at_a_start_is_stale(tmp_path: Path) -> N
         assert (await (await Wire.to(server)).ask(read(3, 0))).rc == UNKNOWN
 
 
+@pytest.mark.slow
 async def test_the_store_history_and_limbo_survive_the_first_directory(tmp_path: Path) -> None:
     site = Site(tmp_path, 3)
     async with site.bookie() as server:

@@ -28,7 +28,7 @@ from tests.support.sweeps import sweep
 from tests.unit.server.directories.helpers import EFENCED, ME, OFFLINE, ONLINE, UNKNOWN, Site, states
 from tests.unit.server.scrub.cluster import flip
 
-pytestmark = [pytest.mark.fault("F56"), pytest.mark.simulated]
+pytestmark = [pytest.mark.slow, pytest.mark.fault("F56"), pytest.mark.simulated]
 
 OPEN = LedgerMetadata(1, 1, 1, (Segment(0, (ME,)),), digest_type=DigestType.DUMMY)
 CLOSED = OPEN.with_closed(1, 14)

@@ -16,7 +16,7 @@ from tests.support.embedded_bookie import Wire, add, entry, read
 from tests.support.polling import eventually_async
 from tests.unit.server.directories.helpers import ME, UNKNOWN, Site
 
-pytestmark = [pytest.mark.fault("F56"), pytest.mark.simulated]
+pytestmark = [pytest.mark.slow, pytest.mark.fault("F56"), pytest.mark.simulated]
 
 CLOSED = LedgerMetadata(1, 1, 1, (Segment(0, (ME,)),), digest_type=DigestType.DUMMY).with_closed(0, 7)
 SLOW_CLOCK = replace(CLOSED, ctime_ms=1)

@@ -54,6 +54,7 @@ async def beside_garbage(w, metadata):
     return ledger_id, garbage
 
 
+@pytest.mark.slow
 @pytest.mark.fault("F58")
 @pytest.mark.parametrize("last", [None, 2])
 @pytest.mark.parametrize("with_live_ledger", [False, True])
@@ -77,6 +78,7 @@ async def test_a_ledger_that_the_index_lacks_is_kept_until_it_is_deleted(
         assert w.server.guard.history.deleted(ledger_id)
 
 
+@pytest.mark.slow
 @pytest.mark.fault("F58")
 @pytest.mark.parametrize("rewrite", [False, True])
 @pytest.mark.parametrize("dangling", [False, True])
@@ -102,6 +104,7 @@ async def test_an_entry_that_a_stale_index_misses_is_kept_until_it_is_stored_aga
         assert await w.read(ledger_id, 2) == "EOK"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_deleted", [True, False])
 async def test_a_scheduled_compaction_is_repeated_only_if_a_clearance_releases_logs(tmp_path, is_deleted):
     clear, responds = GarbageLedgerFinder.clear, asyncio.Event()
@@ -221,6 +224,7 @@ async def test_a_ledger_is_not_cleared_if_it_is_retained_restored_or_unverifiabl
         assert obstacle in reason
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("indexed", [True, False])
 async def test_a_ledger_with_corrupt_metadata_is_kept(tmp_path, indexed):
     async with world(tmp_path) as w:

@@ -120,6 +120,7 @@ async def test_requests_are_served_between_the_deletions_of_cached_ledgers(tmp_p
         run.cancel()
 
 
+@pytest.mark.slow
 async def test_a_forced_run_or_a_full_disk_ends_the_newest_log_for_any_garbage(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -182,6 +183,7 @@ async def test_nothing_is_deleted_on_a_disk_that_is_mounted_while_the_logs_are_r
         assert log_ids(current, OsFs()) == held != []
 
 
+@pytest.mark.slow
 @pytest.mark.real_machine
 async def test_a_major_compaction_copies_only_the_live_entries(tmp_path: Path) -> None:
     async with world(tmp_path, compactionRate="100000") as w:
@@ -327,6 +329,7 @@ async def stray_node(w: World) -> None:
     await w.tree.create(f"{w.root}/00/0000/stray")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "trouble",
     [
@@ -413,6 +416,7 @@ async def test_a_second_run_is_rejected_while_one_is_in_progress(tmp_path: Path)
         assert await first
 
 
+@pytest.mark.slow
 async def test_collections_run_periodically_without_a_request(tmp_path: Path) -> None:
     async with world(tmp_path) as w:
         await w.write(1, listed=False)

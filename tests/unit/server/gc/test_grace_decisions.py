@@ -24,6 +24,7 @@ STEPS = st.tuples(
 )
 
 
+@pytest.mark.slow
 @given(st.lists(STEPS, min_size=8, max_size=40))
 def test_a_period_ends_exactly_after_the_running_time_of_its_own_deletion(steps):
     periods, now_s, file = GracePeriods(), 0, fmt.encode(b"", b"")

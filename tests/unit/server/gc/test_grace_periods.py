@@ -9,7 +9,7 @@ from bkctl.metadata.deletion_pause import set_deletions_paused
 from tests.unit.server.gc.filling_world import bookie_on_small_disks, delete, write
 from tests.unit.server.gc_world import ME, described, world
 
-pytestmark = pytest.mark.simulated
+pytestmark = [pytest.mark.slow, pytest.mark.simulated]
 
 DEFAULTS = {"gcOverreplicatedLedgerWaitTime": None}
 SHORT = {"gcWaitTime": "30000", "gcOverreplicatedLedgerWaitTime": "30000"}

@@ -207,6 +207,7 @@ def stored(tmp_path: Path, ledger_count: int) -> tuple[DirectoryStorage, Path, C
     return storage, tmp_path / "locations", close
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("known", [0, 1, 3, 200])
 def test_deleted_entries_free_their_space_and_the_rest_stays(tmp_path: Path, known: int) -> None:
     def table_bytes() -> int:

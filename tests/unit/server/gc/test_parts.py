@@ -29,6 +29,7 @@ async def copied(w, metadata, entry_ids, *, is_recorded=True):
     return ledger_id
 
 
+@pytest.mark.slow
 async def test_a_part_is_deleted_beside_a_lost_bookie_unless_an_entry_has_no_other_replica(tmp_path):
     chance, expected, outcomes = random.Random(0), set(), set()
     async with world(tmp_path) as w:

@@ -90,6 +90,7 @@ EFFORTS = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", EFFORTS)
 def test_the_effort_follows_the_pressure_unless_an_operator_has_fixed_it(name):
     effort, fixing = EFFORTS[name]
@@ -173,6 +174,7 @@ def test_a_slow_search_is_repeated_less_often():
 usages = st.integers(1, GIB).flatmap(lambda total: st.builds(LogUsage, st.just(total), st.integers(1, total)))
 
 
+@pytest.mark.slow
 @given(st.lists(usages, max_size=40), st.floats(0.01, 1), st.integers(0, 4 * GIB), st.sampled_from([0, GIB]))
 def test_a_pass_takes_the_sparsest_logs_that_fit_first(logs, ratio, usable_bytes, target_bytes):
     disk = replace(disk_of(0.5), usable_bytes=usable_bytes)
@@ -199,6 +201,7 @@ def test_journal_backups_leave_space_for_two_more_files_without_pressure(total_b
     assert (disk.journal_bytes == 2 * GIB) == (total_bytes >= (TIB if len(roles) > 1 else 100 * GIB))
 
 
+@pytest.mark.slow
 @given(st.floats(0.81, 0.94), st.integers(0, TIB), st.integers(0, TIB))
 def test_the_early_threshold_follows_the_garbage(usage, garbage_bytes, more_bytes):
     def ratio(size_bytes, since_s=0):
@@ -254,6 +257,7 @@ COPY_SETTINGS = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(24))
 def test_compactions_at_the_limit_for_copies_free_the_promised_garbage(seed):
     chance, policy = random.Random(seed), policy_of(**COPY_SETTINGS[seed % len(COPY_SETTINGS)])

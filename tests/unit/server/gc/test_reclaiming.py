@@ -18,7 +18,7 @@ from tests.support.small_disks import MIB
 from tests.unit.server.gc.filling_world import ENTRY_BYTES, bookie_on_small_disks, delete, entry_of, write
 from tests.unit.server.gc_world import described
 
-pytestmark = pytest.mark.simulated
+pytestmark = [pytest.mark.slow, pytest.mark.simulated]
 
 SLOW = {"compactionRate": "1"}
 LIVE, DEAD, OTHER = 2, 4, 6  # all in the first of two directories

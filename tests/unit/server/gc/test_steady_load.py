@@ -15,6 +15,8 @@ from bkctl.server.gc.pressure import disks_by_path
 from bkctl.storage.gc import ranking
 from bkctl.storage.gc.log_usage import LogUsage
 
+pytestmark = pytest.mark.slow
+
 VOLUME_BYTES = 2048 * MIB
 OTHER_BYTES = 48 * MIB  # the reserve file, the index and the journal's preallocation
 ADDED_BYTES_PER_S, COPIED_BYTES_PER_S = 64 * MIB, 200 * MIB

@@ -36,6 +36,7 @@ async def test_a_compaction_waits_for_its_turn_until_it_is_ended(tmp_path, event
             assert collector.status().counters.copied_entries == 0
 
 
+@pytest.mark.slow
 async def test_the_pressure_raises_the_share_of_compactions(tmp_path):
     async with bookie_on_small_disks(tmp_path) as w:
         scheduler = w.server.storage.devices.scheduler_of(w.volumes[0].root)

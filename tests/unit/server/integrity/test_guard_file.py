@@ -35,6 +35,7 @@ def is_guarded(site):
     return True
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("count", [1, 2])
 async def test_the_guard_file_stays_until_no_ledger_is_in_limbo(tmp_path, count):
     site = await lose_a_disk(tmp_path, count)

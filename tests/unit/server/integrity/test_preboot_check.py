@@ -305,6 +305,7 @@ STEPS: list[tuple[str, Any, str, int, bool]] = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("owner", "name", "number", "after"), [s[1:] for s in STEPS], ids=[s[0] for s in STEPS]
 )
@@ -349,6 +350,7 @@ async def _written(tmp_path: Path, metadata: MemoryStore) -> None:
             assert (await wire.ask(add(ledger_id, 0))).rc == 0
 
 
+@pytest.mark.slow
 @pytest.mark.fault("F32")
 async def test_a_wiped_directory_is_accepted_with_consent_and_its_ledgers_go_into_limbo(
     tmp_path: Path,
@@ -422,6 +424,7 @@ async def test_a_lost_journal_puts_all_its_ledgers_in_limbo(tmp_path: Path) -> N
             assert (await wire.ask(read(3, 7))).rc == ResultCode.ETOOMANYREQUESTS.rc
 
 
+@pytest.mark.slow
 async def test_a_bookie_formatted_with_its_cookie_kept_needs_consent(tmp_path: Path) -> None:
     metadata = MemoryStore()
     await _written(tmp_path, metadata)
@@ -477,6 +480,7 @@ async def test_unsynced_entries_are_lost_only_with_the_kernel_that_had_them(
         assert traces(server) == {2: (lost, lost)}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("overrides", "lost"),
     [({}, False), ({"journalSyncData": "false"}, True), ({"journalWriteData": "false"}, True)],

@@ -16,7 +16,7 @@ from bkctl.server.requests.v3 import RequestProcessorV3
 from tests.support.embedded_bookie import metadata_store, running_bookie
 from tests.unit.server.word_entries import CHECKED
 
-pytestmark = pytest.mark.simulated
+pytestmark = [pytest.mark.slow, pytest.mark.simulated]
 
 OLD = [b"old %d" % number for number in range(10)]
 PAIR = {"ensemble_size": 2, "write_quorum_size": 2, "ack_quorum_size": 2}

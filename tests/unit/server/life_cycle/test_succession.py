@@ -65,6 +65,7 @@ async def recover(w):
     return count, status
 
 
+@pytest.mark.slow
 @sweep(
     ("place", "removal", "words", "crashes"),
     product(PLACES, REMOVALS, ("", "new0", "old0 new1 new2"), (False, True)),
@@ -126,6 +127,7 @@ async def test_a_node_that_may_come_from_an_undo_deletes_nothing(tmp_path, node)
         assert await content(w) == STORED
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("removal", REMOVALS)
 async def test_a_fenced_writer_stays_fenced(tmp_path, removal):
     async with world(tmp_path, **CHECKED) as w:
@@ -208,6 +210,7 @@ async def test_a_list_has_no_entries_of_another_ledger(tmp_path):
         assert [await is_listed(each) for each in (old, new)] == [False, True]
 
 
+@pytest.mark.slow
 async def test_a_recovery_reads_the_metadata_once_unless_it_has_the_identity(tmp_path):
     async with world(tmp_path, **CHECKED) as w:
         await write_old(w)
@@ -270,6 +273,7 @@ async def contents(w, identity, *, evict=True):
     return Contents(response.readLacResponse.contents)
 
 
+@pytest.mark.slow
 @sweep(("place", "is_fenced"), product(PLACES, (False, True)), every=3)
 async def test_a_bookie_deletes_the_earlier_ledger_before_it_joins(tmp_path, place, is_fenced):
     async with world(tmp_path, **CHECKED) as w:
@@ -297,6 +301,7 @@ async def test_a_collected_ledger_cannot_return_after_the_bookie_has_joined(tmp_
         assert await content(w) == ""
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("doubt", "expected"),
     [

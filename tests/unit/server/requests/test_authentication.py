@@ -175,6 +175,7 @@ async def test_no_other_v3_request_may_follow_a_v2_authentication_message(tmp_pa
         assert "a v3 request on a v2 connection" in caplog.text
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("tls_first", [False, True])
 @pytest.mark.parametrize("version", [2, 3])
 async def test_a_bookie_that_requires_only_tls_reports_disabled_authentication(

@@ -61,12 +61,14 @@ class OpenLoop:
         return count
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("per_s", [2500, 5000, 20_000])
 def test_a_steady_load_is_coalesced_nearly_all_the_time(per_s: int) -> None:
     load = OpenLoop(per_s)
     assert simulate(load.arrival, load.interval_adds, 20).coalesced_s > 0.85 * 20
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("mixed", [False, True])
 def test_a_light_load_is_never_delayed(mixed: bool) -> None:
     load = OpenLoop(1000)
@@ -87,6 +89,7 @@ def test_a_lone_writer_is_never_delayed_however_fast_the_disk_is() -> None:
     assert simulate(lambda _: (0.0001, 1, False), lambda _: 1, 5).trials == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("writers", "round_trip_s"), [(2, 0.0004), (20, 0.0005), (100, 0.0012)])
 def test_writers_that_wait_for_responses_keep_their_throughput(writers: int, round_trip_s: float) -> None:
     reads = min(writers, 4)  # per round trip

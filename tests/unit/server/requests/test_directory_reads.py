@@ -12,7 +12,7 @@ from bkctl.server.requests import directory_reads, plain_reads
 from tests.support.embedded_bookie import Wire, add, entry, fence, read, running_bookie
 from tests.support.polling import eventually_async
 
-pytestmark = pytest.mark.fault("F50")
+pytestmark = [pytest.mark.slow, pytest.mark.fault("F50")]
 THREAD_IO = Path("/proc/thread-self/io")
 
 

@@ -12,6 +12,8 @@ from bkctl.formats.pb import wire_pb2 as pb
 from bkctl.formats.result_code import ResultCode
 from tests.support.embedded_bookie import KEY, Wire, add, running_bookie
 
+pytestmark = pytest.mark.slow
+
 LIMIT = {"nettyMaxFrameSizeBytes": "65536"}
 SIZES = (70_000, 65_536, 3_000_000)
 

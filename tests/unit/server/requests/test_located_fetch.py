@@ -216,6 +216,7 @@ async def test_an_offline_directory_fails_its_queued_job_without_a_denial(tmp_pa
         await eventually_async(lambda: f"{directory.directory}/0.log" not in open_files())
 
 
+@pytest.mark.slow
 @pytest.mark.fault("F50")
 async def test_an_overdue_job_does_not_block_a_connection(tmp_path, monkeypatch):
     monkeypatch.setattr(directory_reads, "_CHECK_S", 0.001)

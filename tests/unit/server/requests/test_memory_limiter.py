@@ -65,6 +65,7 @@ def test_an_incomplete_frame_holds_only_the_bytes_that_have_arrived(tmp_path: Pa
     asyncio.run(scenario())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("payload_bytes", [100, 200_000, 3 * MIB])
 def test_frames_that_arrive_in_pieces_are_reassembled_and_their_buffers_freed(
     tmp_path: Path, payload_bytes: int
@@ -86,6 +87,7 @@ def test_frames_that_arrive_in_pieces_are_reassembled_and_their_buffers_freed(
     asyncio.run(scenario())
 
 
+@pytest.mark.slow
 @pytest.mark.fault("F40")
 def test_a_peer_that_does_not_read_holds_bounded_memory_and_blocks_no_other(tmp_path: Path) -> None:
     """And others are served; all it asked for comes once it reads."""

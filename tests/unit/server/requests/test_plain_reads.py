@@ -33,7 +33,10 @@ from tests.support.ledger_directory import Disk, entry_of
 from tests.support.polling import eventually_async
 from tests.support.sweeps import sweep
 
-pytestmark = pytest.mark.skipif(native.compiled is None, reason="the fast path needs the C extension")
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.skipif(native.compiled is None, reason="the fast path needs the C extension"),
+]
 needs_compiled_jobs = pytest.mark.skipif(sys.platform != "linux", reason="compiled jobs need Linux")
 
 MIB = 1 << 20

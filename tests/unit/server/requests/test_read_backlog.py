@@ -285,6 +285,7 @@ async def test_cold_ledgers_are_fetched_concurrently_and_a_warm_one_overtakes_th
         assert await client.drain() == {ResultCode.EOK}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("replication", "options", "expected"),
     [

@@ -13,7 +13,7 @@ from bkctl.metadata.drivers.memory import MemoryStore
 from bkctl.server.requests.directory_reads import DirectoryReads
 from tests.support.embedded_bookie import KEY, Wire, add, running_bookie
 
-pytestmark = pytest.mark.simulated
+pytestmark = [pytest.mark.slow, pytest.mark.simulated]
 
 NO_RESPONSE = None
 KINDS = list(itertools.product(["v2", "batch", "v3"], ["plain", "fencing"], ["Java", "bkctl"]))

@@ -17,7 +17,7 @@ from bkctl.storage import directory_storage
 from bkctl.storage.read_cache import ReadCache
 from tests.support.embedded_bookie import KEY, Wire, add, entry, read, running_bookie
 
-pytestmark = pytest.mark.simulated
+pytestmark = [pytest.mark.slow, pytest.mark.simulated]
 
 MS = 1_000_000
 

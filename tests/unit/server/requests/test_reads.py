@@ -82,6 +82,7 @@ def test_a_lone_read_gets_the_same_response_and_statistics_as_one_of_many(tmp_pa
     asyncio.run(scenario())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("at_once", [True, False])
 def test_a_lone_read_gets_its_response_whether_or_not_that_can_be_sent_at_once(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, at_once: bool

@@ -14,6 +14,7 @@ from tests.unit.server.scrub.cluster import running_pair
 pytestmark = [pytest.mark.fault("F69"), pytest.mark.simulated]
 
 
+@pytest.mark.slow
 async def test_incidents_add_up_across_restarts_until_the_disk_is_replaced(tmp_path):
     async with running_pair(tmp_path, ledgerDirectories="{home}/a,{home}/b") as pair:
         node, disk = pair.one, tmp_path / "bookie-1/b"

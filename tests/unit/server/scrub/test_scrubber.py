@@ -21,7 +21,7 @@ from bkctl.types import DigestType, LedgerId
 from tests.support.polling import eventually_async
 from tests.unit.server.scrub.cluster import PASSWORD, Node, flip, running_pair
 
-pytestmark = pytest.mark.simulated
+pytestmark = [pytest.mark.slow, pytest.mark.simulated]
 
 SIZE_FIELD, LEDGER_ID, ENTRY_ID, PAYLOAD = -2, 7, 15, 60  # offsets in an entry
 

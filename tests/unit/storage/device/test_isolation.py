@@ -28,6 +28,7 @@ def random_load(rng, kind):
     return Load(kind, rng.choice([1, 4, 50]), rng.choice([16, 32, 128, 1024]) << 10)
 
 
+@pytest.mark.slow
 @sweep("seed", range(60))
 async def test_adds_are_isolated_from_any_load_on_a_disk_whose_speed_changes(seed):
     rng = random.Random(seed)
@@ -81,6 +82,7 @@ async def test_readers_get_what_the_flushes_leave(speed):
     assert (await world.observe(5)).total() > 0.95
 
 
+@pytest.mark.slow
 async def test_each_class_yields_to_the_one_before_it():
     world, previous = World(HDD), "nothing"
     for kind in (IoClass.SCRUB, IoClass.COMPACTION, IoClass.REPAIR, IoClass.READ, IoClass.RECOVERY):

@@ -26,6 +26,7 @@ def noisy_syncs(rng, mb_per_s, count):
         yield size_bytes, 0.0003 + transfer_s * rng.uniform(0.5, 1.5), journal_bytes
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(10))
 def test_the_class_changes_once_for_each_change_of_speed_and_not_for_a_pause(seed):
     rng, model = random.Random(seed), DeviceModel()

@@ -22,6 +22,8 @@ from tests.support.collection import run_to_end
 from tests.support.ledger_directory import KEY, KIB, Disk, entry_of
 from tests.support.packing import pack_entries
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def disk(tmp_path: Path) -> Iterator[Disk]:

@@ -15,6 +15,8 @@ from tests.support.collection import delete_dead, run_to_end
 from tests.support.ledger_directory import Disk, entry_of
 from tests.support.sweeps import sweep
 
+pytestmark = pytest.mark.slow
+
 
 class Model:
     """A directory, and the version of each entry that it must return."""

@@ -12,6 +12,7 @@ from bkctl.storage.index import EntryLogMetadataIndex
 from tests.support.ledger_directory import Disk
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("id_max", [300, 1_000_000, 1 << 62])
 def test_no_affected_log_is_missed(id_max: int) -> None:
     rng = random.Random(id_max)

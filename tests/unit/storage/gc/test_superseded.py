@@ -73,6 +73,7 @@ class World:
         assert not self.node.fs.exists(CURRENT / fmt.NAME)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(6))
 def test_the_estimate_follows_repeated_copies_replays_and_deletions(seed):
     draw, w = random.Random(seed), World()

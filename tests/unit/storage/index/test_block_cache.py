@@ -10,6 +10,8 @@ from bkctl.formats.index import entry_key
 from bkctl.storage.index.database import divide_index_memory, open_database
 from bkctl.storage.rocksdb.engine import Engine
 
+pytestmark = pytest.mark.slow
+
 MIB = 1 << 20
 ENTRIES = 100_000
 FILTER_BITS = 100  # for each key, so that a small table has a filter of more than 1 MiB

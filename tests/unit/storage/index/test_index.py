@@ -97,6 +97,7 @@ def test_the_range_deletions_of_short_lived_ledgers_are_dropped(tmp_path: Path) 
     locations.close()
 
 
+@pytest.mark.slow
 def test_a_list_of_entries_takes_a_few_bytes_for_each(tmp_path: Path) -> None:
     """Whoever asks for that of a ledger of millions must not take the bookie's memory."""
     locations = open_locations(tmp_path)
@@ -344,6 +345,7 @@ def test_a_block_that_cannot_be_read_is_an_error_and_not_the_end(tmp_path: Path)
     locations.close()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("isolated", [False, True])
 def test_a_scan_raises_after_the_records_that_precede_a_corrupt_block(tmp_path: Path, isolated: bool) -> None:
     locations = open_locations(tmp_path)

@@ -26,7 +26,7 @@ from tests.support.bookie_process import index_processes
 from tests.support.command_line import gone
 from tests.support.polling import eventually
 
-pytestmark = pytest.mark.own_index_processes
+pytestmark = [pytest.mark.slow, pytest.mark.own_index_processes]
 
 KEYS = [entry_key(1, entry_id) for entry_id in range(20_000)]
 FENCED = {1: LedgerData(True, b"key")}

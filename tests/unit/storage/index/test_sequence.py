@@ -21,6 +21,7 @@ def log_of(index: Path) -> Path:
     return max(index.glob("*.log"))
 
 
+@pytest.mark.slow
 def test_an_index_opens_after_a_kill_at_any_point_of_random_work(tmp_path: Path) -> None:
     """Changes, syncs, deletions, compactions; a copy of the files at any time, as a kill would leave them."""
     rng = random.Random(4)

@@ -57,6 +57,7 @@ def running(fs: Fs, directory: Path, **settings: Any) -> Iterator[tuple[Journal,
         journal.stop()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "settings",
     [

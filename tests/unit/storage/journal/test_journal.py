@@ -174,6 +174,7 @@ def test_a_token_completes_after_the_sync_of_its_bytes(tmp_path: Path) -> None:
     assert running.disk.events[:6] == ["write", "fdatasync", [0], "write", "fdatasync", [1]]
 
 
+@pytest.mark.slow
 def test_completed_appends_survive_a_crash_that_drops_every_unsynced_byte(tmp_path: Path) -> None:
     crashed = tmp_path / "crashed"
     crashed.mkdir()
@@ -414,6 +415,7 @@ def test_format_4_has_a_short_header_and_no_padding(tmp_path: Path) -> None:
     assert data.startswith(b"BKLG\0\0\0\4" + record(0) + record(1) + record(2) + bytes(4))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size_bytes", [100, 300_000])
 def test_a_file_ends_in_zeros_behind_its_data(tmp_path: Path, size_bytes: int) -> None:
     """Both ways a file grows: zeros for small groups, allocation for large ones."""
@@ -563,6 +565,7 @@ def test_corruption_before_the_last_groups_is_distinguished_from_a_torn_tail(
             caplog.clear()
 
 
+@pytest.mark.slow
 @pytest.mark.fault("F17")
 @pytest.mark.parametrize("length_first", [True, False], ids=["an entry", "a key, then an entry"])
 def test_a_record_that_a_kill_tore_is_not_replayed(tmp_path: Path, length_first: bool) -> None:

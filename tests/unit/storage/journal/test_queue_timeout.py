@@ -6,6 +6,8 @@ import pytest
 
 from bkctl.storage.journal.writer import _get_within
 
+pytestmark = pytest.mark.slow
+
 
 def test_a_wait_with_a_tiny_timeout_never_hangs():
     for _ in range(20_000):  # a plain `get` hangs if it is delayed by a microsecond at the wrong moment

@@ -126,6 +126,7 @@ def test_a_payload_that_contains_a_journal_is_not_taken_for_later_groups(tmp_pat
     assert_only_intact_records(tmp_path, data, *bounds[-2:], [KEY], last)
 
 
+@pytest.mark.slow
 def test_all_unsynced_groups_may_be_torn_without_sync_data(tmp_path):
     records = [entry(n, b"a" * 1000) for n in range(4)]
     data, bounds = write(tmp_path, [[record] for record in records], synced=1, sync_data=False)
@@ -144,6 +145,7 @@ def test_an_index_rebuild_receives_no_torn_entry_from_a_former_journal(tmp_path)
         assert found == [record[4:] for record in records[: 3 if image in (data, half_sealed) else 1]]
 
 
+@pytest.mark.slow
 @both_layouts
 def test_verify_agrees_with_the_replay(tmp_path, entry_log):
     data, bounds = write(tmp_path, [[entry(n, b"a" * (1300 + n))] for n in range(520)], entry_log=entry_log)
