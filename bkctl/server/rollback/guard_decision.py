@@ -14,12 +14,16 @@ POLL_S = 0.25  # unlike ZooKeeper, SQLite and a shard can go back in time withou
 
 
 class Action(enum.Enum):
+    """What the guard does in one iteration."""
+
     ADVANCE = enum.auto()  # verify the store, and raise the generation
     POLL = enum.auto()  # verify the store if it seems to be older
     NOTHING = enum.auto()
 
 
 class Observation(NamedTuple):
+    """The state of the guard and its store at the start of an iteration."""
+
     is_sqlite: bool
     is_sharded: bool
     is_interrupted: bool  # the session or a shard has changed since the last generation
@@ -28,6 +32,8 @@ class Observation(NamedTuple):
 
 
 class Decision(NamedTuple):
+    """An action, the rate limit after it, and the interval of polling."""
+
     action: Action
     next_raise_s: float
     poll_s: float | None  # None if the store notifies the guard of every interruption
