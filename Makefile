@@ -20,6 +20,7 @@ SERIAL := -q --rerun-failed
 PARALLEL := $(SERIAL) $(if $(STRICT),--strict-tiers) --dist loadgroup --no-loadscope-reorder -n
 PYTEST := $(BIN)/python -m pytest $(PARALLEL)
 TIER ?= default,system
+CHANGED_TIERS := $(if $(and $(TESTS),$(filter file,$(origin TIER))),,--tier $(TIER)) # TESTS may be in any tier
 TIER_TOOLS := $(patsubst %,needs-test-%,$(findstring system,$(TIER)) $(findstring long,$(TIER)))
 export UV_CACHE_DIR ?= $(CURDIR)/.cache/uv
 export PIP_CACHE_DIR ?= $(CURDIR)/.cache/pip
@@ -43,7 +44,7 @@ test: $(READY) native ## run the default tier, which needs only Python and make
 test-changed: $(READY) $(TIER_TOOLS) native ## run the tests of your changes since BASE=main; REPEAT=5 repeats them under load, and TESTS=PATH selects others
 	@tests=$(if $(TESTS),"$(TESTS)",$$($(BIN)/python -m tools.changed_tests $(or $(BASE),main))) || exit; \
 	  test -n "$$tests" || { echo "no test concerns the changed files" >&2; exit 0; }; \
-	  $(if $(REPEAT),$(BIN)/python -m tools.under_load $(REPEAT)) $(PYTEST) $(WORKERS) --tier $(TIER) $$tests
+	  $(if $(REPEAT),$(BIN)/python -m tools.under_load $(REPEAT)) $(PYTEST) $(WORKERS) $(CHANGED_TIERS) $$tests
 
 test-system: needs-test-system native ## run the slow tests, and those that need ZooKeeper or tools
 	$(PYTEST) $(WORKERS) --tier system

@@ -15,7 +15,6 @@ _BUSY_PROCESSES_PER_CPU = 3
 
 def _spin(parent: int) -> None:
     """Keep a CPU busy until the parent has ended, even if it was killed."""
-    signal.signal(signal.SIGINT, signal.SIG_DFL)  # so that Ctrl-C prints no traceback
     while os.getppid() == parent:
         pass
 
@@ -28,6 +27,7 @@ def main() -> int:
     if options.rounds < 1 or not options.command:
         parser.error("name at least one round, and a command")
 
+    signal.signal(signal.SIGINT, signal.SIG_DFL)  # so that Ctrl-C prints no traceback
     processes = multiprocessing.get_context("fork")  # so that this process is their parent
     for _ in range(_BUSY_PROCESSES_PER_CPU * len(os.sched_getaffinity(0))):
         processes.Process(target=_spin, args=(os.getpid(),), daemon=True).start()

@@ -70,8 +70,8 @@ class _Rerun:
         )
         if code == pytest.ExitCode.OK:
             return _ONCE
-        has_crashed = code < 0
-        return _TWICE if has_crashed or code == pytest.ExitCode.TESTS_FAILED else _NOT_RERUN
+        is_unknown = code == pytest.ExitCode.USAGE_ERROR  # the id of a case may differ between runs
+        return _NOT_RERUN if is_unknown else _TWICE
 
 
 def _without_group(node_id: str) -> str:

@@ -32,7 +32,7 @@ def test_race():
     assert has_run
 
 def test_crash():
-    os.kill(os.getpid(), 9)
+    os._exit(3)
 """
 
 # Logs the processes that run beside it, and fails in the given round.
