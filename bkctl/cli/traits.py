@@ -76,7 +76,8 @@ class Traits:
             depends on a value or on the cluster, the command calls `option_warnings.warn_ignored` itself. The
             rules for options that several commands share are in `ignored_options`.
         also_uses: The global options that have an effect, although the other traits exclude them.
-        mistaken_as: The unknown commands for which it is suggested, such as those of similar tools.
+        mistaken_as: The unknown commands for which it is suggested, such as those of similar tools. One
+            below another noun is found only if `app._SEARCHED_NOUNS` names this command's noun.
         advice: What to tell a user who gives it an unknown option, or gives a group an unknown command.
     """
 

@@ -12,6 +12,7 @@ from tests.unit.cli.declared_traits import NODES
 
 _ROOT = Path(__file__).parents[3]
 _SHAPES = "tests/golden/data/command_shapes.json"
+_MEASURE = "add Trips(0), and measure them with: python -m tests.sim.distance"
 _ADVICE = """
 A command's record stands in its group's file in tests/commands, where record.py explains the facts. A command
 that lists something, and one that changes the metadata, look like this:
@@ -28,7 +29,7 @@ def _faults(record, traits):
     if len(record.all(Change)) != traits.changes:
         yield "needs one Change if it has the trait `changes`, and otherwise none"
     if bool(record.all(Trips) or record.is_exempt(Trips)) != traits.cluster:
-        yield f"needs Trips exactly if it uses a cluster; run: python -m tests.sim.distance '{record.name}'"
+        yield f"needs Trips exactly if it uses a cluster; {_MEASURE} '{record.name}'"
     if len(record.all(WithoutBookies)) > traits.cluster:
         yield "may have one NeedsBookies or MetadataOnly if it uses a cluster, and otherwise none"
     for fact in record.all(TestedIn | OtherChange):

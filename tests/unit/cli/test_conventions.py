@@ -109,10 +109,10 @@ def test_a_related_verb_is_suggested(bkctl: Bkctl, line: str, meant: str) -> Non
 
 
 def test_a_command_is_suggested_for_each_name_that_it_is_mistaken_as(bkctl: Bkctl) -> None:
-    """A name below another noun also needs an entry in `app._SEARCHED_NOUNS`."""
     for name, node in _NODES.items():
         for line in traits_of(node.command).mistaken_as:
-            assert f"'bkctl {name}'" in bkctl(*line.split()).err.partition("did you mean")[2], line
+            suggested = bkctl(*line.split()).err.partition("did you mean")[2]
+            assert f"'bkctl {name}'" in suggested, f"'{line}' needs an entry in app._SEARCHED_NOUNS"
 
 
 def test_a_suggestion_skips_a_command_that_cannot_be_imported(
