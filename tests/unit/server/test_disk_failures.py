@@ -27,7 +27,7 @@ from tests.support.embedded_bookie import KEY, OWN_DISK, Wire, add, entry, fence
 from tests.support.polling import eventually_async
 from tests.support.small_disks import small_disks
 
-pytestmark = [pytest.mark.slow, pytest.mark.simulated]
+pytestmark = pytest.mark.simulated
 
 EREADONLY = ResultCode.EREADONLY.rc
 MIB = 1 << 20
@@ -113,6 +113,7 @@ def the_reason(server: BookieServer) -> str:
 # -- the journal ----------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 @pytest.mark.real_machine
 @pytest.mark.parametrize("trouble", ["write", "sync"])
 async def test_a_journal_that_fails_acknowledges_nothing_and_stops_the_bookie(
@@ -205,6 +206,7 @@ async def test_a_fence_gets_its_response_once_the_full_journal_has_space_again(t
         assert (await wire.ask(add(7, 2))).rc == ResultCode.EFENCED.rc
 
 
+@pytest.mark.slow
 @pytest.mark.real_machine
 async def test_a_bookie_starts_read_only_when_the_journal_disk_is_full(tmp_path: Path) -> None:
     metadata, fs = MemoryStore(), TroubledFs(".txn")
@@ -223,6 +225,7 @@ async def test_a_bookie_starts_read_only_when_the_journal_disk_is_full(tmp_path:
         assert (await wire.ask(add(7, 1))).rc == 0
 
 
+@pytest.mark.slow
 async def test_old_journal_files_are_deleted_when_their_disk_lacks_space(tmp_path: Path) -> None:
     """What journalMaxBackups keeps is of no use to a bookie that cannot write."""
 
@@ -300,6 +303,7 @@ def full(server: BookieServer) -> bool:
     )
 
 
+@pytest.mark.slow
 @pytest.mark.real_machine
 @pytest.mark.parametrize("cache_mib", ["8", "4"], ids=["as before", "half as large"])
 async def test_a_bookie_starts_read_only_when_what_its_journal_holds_cannot_be_flushed(
@@ -507,6 +511,7 @@ def take_away(request: pytest.FixtureRequest) -> Callable[[Path], Callable[[], N
     return request.param
 
 
+@pytest.mark.slow
 async def test_the_only_directory_that_is_gone_makes_the_bookie_read_only(
     tmp_path: Path, take_away: Callable[[Path], Callable[[], None]]
 ) -> None:
@@ -535,6 +540,7 @@ async def test_the_only_directory_that_is_gone_makes_the_bookie_read_only(
         assert (await wire.ask(add(2, 1))).rc == 0
 
 
+@pytest.mark.slow
 async def test_one_directory_of_two_that_is_gone_goes_offline(
     tmp_path: Path, take_away: Callable[[Path], Callable[[], None]]
 ) -> None:

@@ -123,7 +123,6 @@ def generate_files(seed: int) -> list[dict[str, str]]:
     return [{key: pair[n] for key, pair in pairs.items() if pair[n]} for n in (0, 1)]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", [0, *(pytest.param(n, marks=pytest.mark.system) for n in range(1, 6))])
 async def test_a_reload_equals_a_start_with_that_file(tmp_path: Path, seed: int) -> None:
     old, new = generate_files(seed)

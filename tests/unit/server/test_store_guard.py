@@ -27,7 +27,7 @@ from tests.support.embedded_bookie import KEY
 from tests.support.polling import eventually_async
 from tests.unit.server.gc_world import ME, World, body, described, world
 
-pytestmark = [pytest.mark.slow, pytest.mark.simulated]
+pytestmark = pytest.mark.simulated
 
 UNKNOWN = "EUNKNOWNLEDGERSTATE"
 OPEN_HERE = described([ME, "b"])
@@ -67,6 +67,7 @@ def reconnect(w: World) -> None:
 # -- detection ---------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("ledger_id", [None, 1 << 40], ids=["generated id", "explicit id"])
 async def test_a_bookie_refuses_a_store_from_before_its_latest_ledger(
     tmp_path: Path, ledger_id: int | None
@@ -210,6 +211,7 @@ async def test_a_cancelled_update_holds_the_lock_until_its_write_ends(tmp_path: 
                 await update
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("occasion", ["start", "reconnect"])
 async def test_the_id_counter_reveals_ledgers_that_came_after_the_last_generation(
     tmp_path: Path, occasion: str
@@ -258,6 +260,7 @@ async def test_a_corrupt_record_refuses_the_start(tmp_path: Path) -> None:
 # -- an accepted or restored store -------------------------------------------------------------------
 
 
+@pytest.mark.slow
 async def test_an_accepted_store_generates_no_id_that_is_in_use(tmp_path: Path) -> None:
     async with world(tmp_path) as w:
         older = w.snapshot()
@@ -285,6 +288,7 @@ async def test_long_ids_are_skipped_too(tmp_path: Path) -> None:
         assert await w.generations.next_ledger_id() == await w.create(OPEN_HERE) == (2 << 32) + 5
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("upgraded", [False, True], ids=["with a record", "without a record"])
 async def test_ledgers_that_a_restored_store_lacks_are_retained_until_released(
     tmp_path: Path, upgraded: bool
@@ -346,6 +350,7 @@ async def test_an_id_that_was_reused_while_the_bookie_was_down_is_not_mixed(tmp_
         assert [await w.read(ledger_id, fencing=each) for each in (False, True)] == ["ENOLEDGER", UNKNOWN]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("history", ["deleted", "given away", "given away and deleted", "wiped"])
 async def test_a_restored_open_ledger_whose_replica_is_gone_is_not_denied(
     tmp_path: Path, history: str
@@ -375,6 +380,7 @@ async def test_a_restored_open_ledger_whose_replica_is_gone_is_not_denied(
             await w.restart()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("removal", ["deleted", "given away"])
 @pytest.mark.parametrize("content", ["nothing", "limbo", "indexed entries"])
 async def test_only_a_ledger_that_never_had_an_entry_here_is_denied_after_its_removal(
@@ -498,6 +504,7 @@ async def test_a_ledger_that_was_recreated_after_a_restore_is_recognized(tmp_pat
         assert (w.retained(), await w.read(ledger_id)) == (set(), "EOK")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("event", ["restart", "release"])
 async def test_a_retained_ledger_is_served_again_if_an_undo_brings_it_back(tmp_path, event):
     async with world(tmp_path) as w:

@@ -125,7 +125,6 @@ def test_requests_in_plaintext_behind_start_tls_are_never_taken(tmp_path: Path) 
     asyncio.run(scenario())
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("bookie", "client", "reason"),
     [

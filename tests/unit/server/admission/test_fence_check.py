@@ -261,7 +261,6 @@ async def test_pipelined_adds_that_waited_are_journaled_as_a_run(tmp_path: Path,
         assert journal.appended <= 5
 
 
-@pytest.mark.slow
 @pytest.mark.real_machine
 async def test_held_adds_that_exceed_the_write_cache_are_all_stored(tmp_path: Path) -> None:
     payload = bytes(200_000)

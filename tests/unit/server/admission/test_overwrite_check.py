@@ -47,7 +47,7 @@ from tests.unit.server.word_entries import (
     write_old,
 )
 
-pytestmark = [pytest.mark.slow, pytest.mark.fault("F86"), pytest.mark.simulated]
+pytestmark = [pytest.mark.fault("F86"), pytest.mark.simulated]
 
 
 def spy(name):
@@ -100,6 +100,7 @@ CASES = {
 }
 
 
+@pytest.mark.slow
 @sweep(("place", "protocol", "digest"), product(PLACES, PROTOCOLS, DigestType), every=7)
 async def test_every_kind_of_add_wherever_the_entry_is(tmp_path, place, protocol, digest):
     piece_bytes = "1" if place == "journal as entry log" else "0"
@@ -134,6 +135,7 @@ async def test_every_kind_of_add_wherever_the_entry_is(tmp_path, place, protocol
             assert await content(w, ledger_id, digest) == case.content, name
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("place", ["active cache", "restart"])
 @pytest.mark.parametrize("noticed", [True, False])
 async def test_a_writer_from_an_older_store_replaces_nothing(tmp_path, place, noticed):
@@ -180,6 +182,7 @@ async def test_a_conflict_affects_neither_the_first_writer_nor_other_ledgers(tmp
         assert await add_all(second, entries("new0 new7")) == [OK] * 2
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("before", ["active cache", "entry log"])
 @pytest.mark.parametrize("place", ["entry log", "restart", "replay"])
 @pytest.mark.parametrize("first", ["old0", "new0"])
@@ -213,6 +216,7 @@ async def test_only_a_new_ledger_makes_entries_replaceable(tmp_path, event):
         assert await add_all(w.wire, entries("old3* old5"), flags=v2.RECOVERY_ADD) == [OK] * 2
 
 
+@pytest.mark.slow
 @sweep(
     ("digest", "offset"),
     product((DigestType.CRC32C, DigestType.CRC32, DigestType.MAC), (-4, -1, 7, 15, 23, 31, 33, 60)),
@@ -284,6 +288,7 @@ async def test_held_adds_are_bounded_and_leave_no_cycles(tmp_path):
         assert not w.server.storage.ledger(7).watched
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("token", "result"), [(2, OK), (1, FENCED)], ids=["reused ids", "second writers"])
 async def test_many_ledgers_share_their_verifications_of_the_store(tmp_path, token, result):
     async with world(tmp_path, **CHECKED) as w:
@@ -298,6 +303,7 @@ async def test_many_ledgers_share_their_verifications_of_the_store(tmp_path, tok
         assert advance.call_count <= 3
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("ack_quorum", "on_peers", "expected"),
     [
@@ -361,6 +367,7 @@ async def use_up_space(w):
     assert not w.server.storage.directories[0].accepts_recovery_adds
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("digest", DigestType)
 @pytest.mark.parametrize("place", ["active cache", "flushing cache", "entry log", "replay"])
 async def test_without_space_exactly_the_recovery_adds_of_stored_entries_succeed(tmp_path, place, digest):

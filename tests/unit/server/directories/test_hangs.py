@@ -23,7 +23,7 @@ from tests.support.embedded_bookie import OWN_DISK, Wire, add, entry, read
 from tests.support.polling import eventually_async
 from tests.unit.server.directories.helpers import EREADONLY, ME, ONLINE, Site, hanging, states, tick
 
-pytestmark = [pytest.mark.slow, pytest.mark.fault("F50")]
+pytestmark = pytest.mark.fault("F50")
 
 TIMEOUT_TICKS = 121
 LARGE = bytes(300_000)
@@ -107,6 +107,7 @@ async def writable(server):
     return ME in await server.store.registration.writable()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("part", "method"), [("_locations", "put"), ("_writer", "force")])
 async def test_a_bookie_whose_only_directory_hangs_is_read_only_until_it_has_caught_up(
     tmp_path, part, method
@@ -176,6 +177,7 @@ async def test_a_checkpoint_that_hangs_in_a_journal_directory_makes_the_bookie_r
         await eventually_async(lambda: not server.bookie.read_only)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("count", [1, 2])
 async def test_a_flush_that_completes_steps_may_take_longer_than_the_timeout(tmp_path, count):
     async with bookie_with(tmp_path, count, cache_mib=64) as (server, wire, gate):
@@ -215,6 +217,7 @@ async def test_the_adds_of_a_hung_directory_do_not_block_their_connection(tmp_pa
         assert (await wire.ask(add(1, 20, LARGE))).rc == 0
 
 
+@pytest.mark.slow
 async def test_a_flush_that_an_earlier_checkpoint_has_left_does_not_stop_the_other_directories(tmp_path):
     async with bookie_with(tmp_path, 2) as (server, wire, gate):
         hung = server.storage.directories[1]
@@ -229,6 +232,7 @@ async def test_a_flush_that_an_earlier_checkpoint_has_left_does_not_stop_the_oth
         await flushing
 
 
+@pytest.mark.slow
 async def test_adds_only_wait_if_every_directory_stalls(tmp_path):
     async with bookie_with(tmp_path, 2) as (server, wire, gate):
         disks = [gate(directory._locations, "put") for directory in server.storage.directories]
@@ -241,6 +245,7 @@ async def test_adds_only_wait_if_every_directory_stalls(tmp_path):
         assert {each.rc for each in await responses(wire, 20)} == {0}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("alone_ticks", "shared_ticks", "later_ticks", "stays"),
     [(0, 500, 4, True), (0, 500, 120, True), (0, 500, 122, False), (0, 118, 10, True), (100, 5, 20, False)],

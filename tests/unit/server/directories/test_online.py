@@ -123,7 +123,6 @@ async def test_an_old_disk_is_stale_even_if_a_crash_left_later_epochs_on_it(tmp_
         assert states(server) == [OFFLINE, ONLINE]
 
 
-@pytest.mark.slow
 async def test_fences_and_tombstones_survive_without_metadata(tmp_path: Path) -> None:
     site = Site(tmp_path)
     async with site.bookie() as server:

@@ -28,7 +28,7 @@ from tests.support.sweeps import sweep
 from tests.unit.server.directories.helpers import EFENCED, ME, OFFLINE, ONLINE, UNKNOWN, Site, states
 from tests.unit.server.scrub.cluster import flip
 
-pytestmark = [pytest.mark.slow, pytest.mark.fault("F56"), pytest.mark.simulated]
+pytestmark = [pytest.mark.fault("F56"), pytest.mark.simulated]
 
 OPEN = LedgerMetadata(1, 1, 1, (Segment(0, (ME,)),), digest_type=DigestType.DUMMY)
 CLOSED = OPEN.with_closed(1, 14)
@@ -73,6 +73,7 @@ def reject_links(monkeypatch, site, number):
     monkeypatch.setattr(site.fs, "link", link)
 
 
+@pytest.mark.slow
 @sweep("keep_data", [False, True])
 @pytest.mark.parametrize("cause", ["failure", "command", "crash", "start", "no links"])
 async def test_the_next_disk_receives_the_unflushed_entries_of_an_offline_directory(
@@ -103,6 +104,7 @@ async def test_the_next_disk_receives_the_unflushed_entries_of_an_offline_direct
         await eventually_async(lambda: not retained(site))
 
 
+@pytest.mark.slow
 @pytest.mark.real_machine
 async def test_the_entries_of_a_hung_flush_are_retained(site):
     async with site.bookie() as server:
@@ -188,6 +190,7 @@ async def recreate(server, **changes):
     await server.store.ledgers.create(replace(CLOSED, **changes), 7, creator_token=2)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("keep_data", "has_ctime"), [(True, True), (True, False), (False, True)])
 async def test_a_reused_id_revives_no_entry(site, keep_data, has_ctime):
     async with site.bookie() as server:
@@ -230,6 +233,7 @@ async def test_a_jump_of_the_bookies_clock_is_not_mistaken_for_a_reused_id(site,
         assert await stored(server) == ENTRIES
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("metadata", [OPEN, CLOSED], ids=["open", "closed"])
 async def test_an_offline_directory_counts_as_lost_only_if_the_operator_names_its_bookie(site, metadata):
     async with (
@@ -258,6 +262,7 @@ async def test_the_next_disk_receives_the_highest_intact_explicit_lac(site):
         assert server.storage.ledger(7).explicit_lac == packets[1]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("cause", ["unreadable file", "corrupt metadata", "deletion disabled"])
 async def test_files_are_kept_while_their_use_cannot_be_determined(site, cause):
     async with site.bookie() as server:
@@ -302,6 +307,7 @@ async def test_a_fence_that_is_replayed_for_an_offline_directory_survives(site):
         assert [(await wire.ask(add(ledger_id, 1))).rc for ledger_id in (4, 7)] == [0, EFENCED]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("fault", ["corrupt", "unreadable", "released"])
 async def test_the_entries_that_a_retained_file_cannot_provide_are_not_denied(site, caplog, fault):
     async with site.bookie() as server:
@@ -322,6 +328,7 @@ async def test_the_entries_that_a_retained_file_cannot_provide_are_not_denied(si
         assert (f"must provide the rest of {file.path}" in caplog.text) == (fault != "released")
 
 
+@pytest.mark.slow
 async def test_retained_entries_may_exceed_the_write_cache(site):
     requests = [add(7, n, bytes([n + 1]) * size) for n, size in enumerate([400_000, 400_000, 900_000, 10])]
     async with site.bookie(dbStorage_writeCacheMaxSizeMb="64") as server:

@@ -9,7 +9,7 @@ from bkctl.metadata.deletion_pause import set_deletions_paused
 from tests.unit.server.gc.filling_world import bookie_on_small_disks, delete, write
 from tests.unit.server.gc_world import ME, described, world
 
-pytestmark = [pytest.mark.slow, pytest.mark.simulated]
+pytestmark = pytest.mark.simulated
 
 DEFAULTS = {"gcOverreplicatedLedgerWaitTime": None}
 SHORT = {"gcWaitTime": "30000", "gcOverreplicatedLedgerWaitTime": "30000"}
@@ -30,6 +30,7 @@ async def pause(w, paused=True):
     await set_deletions_paused(w.store.tree, w.store.root, paused)
 
 
+@pytest.mark.slow
 async def test_ten_minutes_of_running_time_add_up_across_restarts(tmp_path):
     async with world(tmp_path, **DEFAULTS) as w:
         ledger_id = await w.written(HERE)
@@ -44,6 +45,7 @@ async def test_ten_minutes_of_running_time_add_up_across_restarts(tmp_path):
         assert (w.held(), w.server.collector.status().grace_ledgers) == (set(), 0)
 
 
+@pytest.mark.slow
 @both_kinds
 @pytest.mark.parametrize("event", ["restart", "corrupt file", "repeated", "repeated while down"])
 async def test_a_period_continues_only_for_the_same_deletion_or_move(tmp_path, kind, event):
@@ -127,6 +129,7 @@ async def delete_one_by_one(w):
     await w.server.collector.collect()
 
 
+@pytest.mark.slow
 async def test_an_idle_disk_ends_only_the_oldest_useful_period_once_it_is_full(tmp_path):
     async with bookie_on_small_disks(tmp_path) as w:
         await delete_one_by_one(w)
@@ -142,6 +145,7 @@ async def test_an_idle_disk_ends_only_the_oldest_useful_period_once_it_is_full(t
         assert (w.held(), w.server.bookie.read_only) == ({1, 2, 9}, False)
 
 
+@pytest.mark.slow
 async def test_periods_end_before_an_add_is_rejected(tmp_path):
     async with bookie_on_small_disks(tmp_path) as w:
         await delete_one_by_one(w)

@@ -23,7 +23,7 @@ from tests.support.embedded_bookie import KEY, metadata_store
 from tests.support.polling import eventually_async
 from tests.unit.server.gc_world import ME, World, body, described, world
 
-pytestmark = [pytest.mark.slow, pytest.mark.simulated]
+pytestmark = pytest.mark.simulated
 
 ELSEWHERE = described("ab", "ac", last=14)
 
@@ -102,6 +102,7 @@ async def test_nothing_is_deleted_if_the_store_is_wiped_during_a_collection(
         assert w.held() == {ledger_id}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("with_cookie", [False, True], ids=["instance id", "instance id and cookie"])
 async def test_nothing_is_deleted_if_another_cluster_has_replaced_the_store(
     tmp_path: Path, with_cookie: bool
@@ -133,6 +134,7 @@ async def test_nothing_is_deleted_while_the_deletion_cannot_be_recorded(tmp_path
 # -- over-replicated ledgers -------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("metadata", "stays"),
     [
@@ -154,6 +156,7 @@ async def test_only_a_closed_ledger_that_does_not_name_the_bookie_is_handed_off(
         assert not await w.store.underreplication.locked()
 
 
+@pytest.mark.slow
 async def test_every_held_entry_is_read_from_every_bookie_of_its_write_set(tmp_path: Path) -> None:
     async with world(tmp_path) as w:
         ledger_id = await w.create(described("abc", "dbc", last=2500, write_quorum=2))
@@ -165,6 +168,7 @@ async def test_every_held_entry_is_read_from_every_bookie_of_its_write_set(tmp_p
         assert sorted(w.others.entries_read) == sorted(expected)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("lists", [True, False], ids=["lists", "no lists"])
 @pytest.mark.parametrize(
     ("trouble", "value"),
@@ -300,6 +304,7 @@ async def another_cluster(w: World, _ledger_id: LedgerId) -> None:
     await w.store.tree.set(f"{w.store.root}/INSTANCEID", b"another", ANY_VERSION)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("moment", ["verification", "record"])
 @pytest.mark.parametrize(
     "change",
@@ -349,6 +354,7 @@ async def test_a_large_ledger_is_not_verified_under_the_locks_of_others(tmp_path
 # -- the record of given-away ledgers ----------------------------------------------------------------
 
 
+@pytest.mark.slow
 async def test_a_recovery_is_never_denied_a_ledger_that_was_handed_off(tmp_path: Path) -> None:
     """Here a single node is rewritten, which the bookie cannot detect as an older store."""
     async with world(tmp_path) as w:

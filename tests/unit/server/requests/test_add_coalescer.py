@@ -27,8 +27,6 @@ from tests.support.embedded_bookie import KEY, Wire, add, entry, fence, read, ru
 from tests.support.polling import eventually_async
 from tests.unit.server.auth_helpers import client_keys, pool_to
 
-pytestmark = pytest.mark.slow
-
 
 class Coalescing:
     """Controls the coalescer of a bookie, and stands in for its policy and its clock."""
@@ -94,6 +92,7 @@ async def response(wire: Wire) -> tuple[int, int]:
     return found.entry_id, found.rc
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("fs", [OsFs, NativeFs])  # only the second uses the compiled journal queue
 def test_the_adds_of_all_connections_wait_for_the_interval_and_share_one_commit(
     tmp_path: Path, runner: asyncio.Runner, fs: type[OsFs]
@@ -128,6 +127,7 @@ def test_a_frame_may_span_intervals(tmp_path: Path, runner: asyncio.Runner) -> N
     runner.run(scenario())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("other", [read(7, 0), fence(8), v2.BatchReadRequest(0, 7, 0, 1, 1, 1 << 20)])
 def test_another_request_is_delayed_once_and_exempts_its_connection(
     tmp_path: Path, runner: asyncio.Runner, other: Any
@@ -182,6 +182,7 @@ async def test_appends_are_not_held_beyond_the_last_interval(tmp_path: Path, rea
         assert (await wire.ask(add(7, 2))).rc == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("operation", [pb.READ_ENTRY, pb.WRITE_LAC, pb.FORCE_LEDGER])
 async def test_a_fence_lac_or_force_releases_the_held_adds(tmp_path: Path, operation: Any) -> None:
     fields = {
@@ -202,6 +203,7 @@ async def test_reads_alone_do_not_start_coalescing(tmp_path: Path) -> None:
         assert not control.server.statistics.coalescing
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("operation", [pb.READ_ENTRY, pb.READ_LAC])
 def test_version_3_adds_are_coalesced_and_other_requests_are_not(
     tmp_path: Path, runner: asyncio.Runner, operation: Any
@@ -293,6 +295,7 @@ def test_a_paused_connection_is_not_read_at_the_end_of_an_interval(
     runner.run(scenario())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("end", ["close", "reset", "bad frame", "drop"])
 def test_a_connection_that_ends_is_forgotten(tmp_path: Path, runner: asyncio.Runner, end: str) -> None:
     async def scenario() -> None:
@@ -380,6 +383,7 @@ def test_a_connection_returns_to_the_event_loop_before_its_tls_handshake(
     runner.run(scenario())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("settings", "interval_s"),
     [

@@ -87,7 +87,6 @@ def test_frames_that_arrive_in_pieces_are_reassembled_and_their_buffers_freed(
     asyncio.run(scenario())
 
 
-@pytest.mark.slow
 @pytest.mark.fault("F40")
 def test_a_peer_that_does_not_read_holds_bounded_memory_and_blocks_no_other(tmp_path: Path) -> None:
     """And others are served; all it asked for comes once it reads."""

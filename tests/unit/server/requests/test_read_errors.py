@@ -13,7 +13,7 @@ from bkctl.metadata.drivers.memory import MemoryStore
 from bkctl.server.requests.directory_reads import DirectoryReads
 from tests.support.embedded_bookie import KEY, Wire, add, running_bookie
 
-pytestmark = [pytest.mark.slow, pytest.mark.simulated]
+pytestmark = pytest.mark.simulated
 
 NO_RESPONSE = None
 KINDS = list(itertools.product(["v2", "batch", "v3"], ["plain", "fencing"], ["Java", "bkctl"]))
@@ -39,6 +39,7 @@ async def result_of(server, protocol, purpose, client, entry_id):
         return NO_RESPONSE
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("cause", ["ETIMEDOUT", "ENODEV", "EMFILE", "ENFILE", "ENOMEM", "EIO"])
 async def test_only_a_permanent_failure_of_a_disk_read_is_an_io_error(tmp_path, monkeypatch, cause):
     def fail(self, then, *_job):

@@ -57,7 +57,6 @@ class Queue:
             self.disk_s, self.sync_s = self.disk_s + self.sync_s, 0.0
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("is_journal", [False, True])
 def test_only_a_lasting_overload_of_the_disk_is_saturation(is_journal):
     for seed in range(15):
