@@ -13,14 +13,8 @@ from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 
-# These have their own targets.
-_SEPARATE_SUITES = (
-    "tests/interop",
-    "tests/upstream",
-    "tests/distribution",
-    "tests/real_oxia",
-    "tests/upgrade",
-)
+from tests.support.tiers import SEPARATE_SUITES
+
 _NATIVE = Path("bkctl/native")
 _IMPORT = re.compile(r"(?m)^ *((?:from|import) (?:benchmarks|bkctl|tests|tools)\b[^(\n]*(?:\([^)]*\))?)")
 _C_DEFINITION = re.compile(r"(?m)^(?!static)\w[\w \*]*?\b(\w+)(?:\(.*[^;]$| = \{)")
@@ -44,8 +38,8 @@ def select_tests(root: Path, changed: Iterable[Path]) -> list[str]:
     for path in [each for each in affected if not _is_development_code(each)]:
         affected |= project.importers[path]
     affected = _closure(affected, lambda path: filter(_is_development_code, project.importers[path]))
-    tests = (str(path) for path in affected & project.sources.keys() if _is_test(path))
-    return sorted(path for path in tests if not path.startswith(_SEPARATE_SUITES))
+    tests = filter(_is_test, affected & project.sources.keys())
+    return sorted(str(path) for path in tests if path.parts[1] not in SEPARATE_SUITES)
 
 
 def _is_development_code(path: Path) -> bool:

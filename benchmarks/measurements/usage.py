@@ -29,9 +29,6 @@ class Usage:
         for process in self._all:
             Path(f"/proc/{process.pid}/clear_refs").write_text("5")  # see proc(5)
 
-    def index_rss_bytes(self) -> int:
-        return sum(process.memory_info().rss for process in self._index)
-
     def threads(self) -> list[Path]:
         """Return the directory in /proc of each thread, beginning with those of the main process."""
         return _threads(self._all)

@@ -28,6 +28,7 @@ from tests.sim.storage_workloads import (
     distinct_images,
     run_work,
 )
+from tests.support.sweeps import sweep
 
 
 @pytest.mark.fault("F05", "F06")
@@ -43,11 +44,7 @@ from tests.sim.storage_workloads import (
         ),
     ],
 )
-@pytest.mark.parametrize(
-    "work",
-    [WORK[0], *(pytest.param(work, marks=pytest.mark.system) for work in WORK[1:])],
-    ids=lambda work: work.__name__,
-)
+@sweep("work", WORK, ids=lambda work: work.__name__)
 def test_nothing_acknowledged_is_lost_by_a_power_loss(work: Work, layout: dict[str, int]) -> None:
     points = crash_points(work, Disk(), **layout)
     assert points[-1].number > 15

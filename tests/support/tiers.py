@@ -36,14 +36,8 @@ _MARKERS = {  # the first one that a test has decides
     "zookeeper": Tier.SYSTEM,
     "slow": Tier.SYSTEM,
 }
-_DIRECTORIES = {
-    "integration": Tier.SYSTEM,
-    "lint": Tier.LINT,
-    "distribution": Tier.SEPARATE,
-    "interop": Tier.SEPARATE,
-    "real_oxia": Tier.SEPARATE,
-    "upgrade": Tier.SEPARATE,
-}
+SEPARATE_SUITES = ("distribution", "interop", "real_oxia", "upgrade")
+_DIRECTORIES = {"integration": Tier.SYSTEM, "lint": Tier.LINT} | dict.fromkeys(SEPARATE_SUITES, Tier.SEPARATE)
 _NOT_RUN = """\
 Not run:
   make test-system   ZooKeeper, terminals, shells, slow tests, sweeps and the manual's examples

@@ -15,12 +15,7 @@ _SCENARIOS = sorted((Path(__file__).parent / "scenarios").glob("*.txt"))
 _FIRST_SEEDS = 5  # of each profile; `make sim-operator` runs many more
 
 
-def _first_by_default(count):
-    """Return `count` seeds, of which all but the first are in the system tier."""
-    return [0, *(pytest.param(seed, marks=pytest.mark.system) for seed in range(1, count))]
-
-
-@pytest.mark.parametrize("seed", _first_by_default(_FIRST_SEEDS))
+@sweep("seed", range(_FIRST_SEEDS))
 @sweep("profile", PROFILES, every=9)
 def test_no_invariant_breaks(profile, seed):
     run(plan_of(seed, profile))
@@ -105,7 +100,7 @@ def test_the_seeds_reach_every_operation():
     assert wanted - covered.keys() == set()
 
 
-@pytest.mark.parametrize("seed", _first_by_default(len(PROFILES)))
+@sweep("seed", range(len(PROFILES)))
 def test_a_plan_gives_the_same_trace_again_from_its_text(seed):
     plan = plan_of(seed)
     assert (

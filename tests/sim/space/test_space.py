@@ -10,16 +10,13 @@ from tests.sim.simulation import ViolationError
 from tests.sim.space.mutants import MUTANTS
 from tests.sim.space.plans import PROFILES, plan_of
 from tests.sim.space.runner import run
+from tests.support.sweeps import sweep
 
 _SCENARIOS = sorted((Path(__file__).parent / "scenarios").glob("*.txt"))
 _WITH_MUTANT = [path for path in _SCENARIOS if path.match("C[0-9]*")]
 
 
-@pytest.mark.parametrize(
-    "path",
-    [_SCENARIOS[0], *(pytest.param(path, marks=pytest.mark.system) for path in _SCENARIOS[1:])],
-    ids=lambda path: path.stem,
-)
+@sweep("path", _SCENARIOS, ids=lambda path: path.stem)
 def test_a_scenario_holds(path):
     run(Plan.parse(path.read_text()))
 

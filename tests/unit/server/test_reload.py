@@ -21,6 +21,7 @@ from bkctl.runtime.tasks import cancel
 from bkctl.server.reloader import Reloader
 from tests.support.embedded_bookie import metadata_store, peers_of, running_bookie
 from tests.support.small_disks import small_disks
+from tests.support.sweeps import sweep
 
 pytestmark = pytest.mark.simulated
 
@@ -123,7 +124,7 @@ def generate_files(seed: int) -> list[dict[str, str]]:
     return [{key: pair[n] for key, pair in pairs.items() if pair[n]} for n in (0, 1)]
 
 
-@pytest.mark.parametrize("seed", [0, *(pytest.param(n, marks=pytest.mark.system) for n in range(1, 6))])
+@sweep("seed", range(6))
 async def test_a_reload_equals_a_start_with_that_file(tmp_path: Path, seed: int) -> None:
     old, new = generate_files(seed)
     async with bookie_with(tmp_path / "a", new) as server:
