@@ -215,7 +215,6 @@ def records_of(directory: Path, mark: LogMark = small_files.ZERO_MARK) -> list[J
     return [record for batch in replay(directory, OsFs(), mark) for record in batch]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("name", "port"), [("b1", 3181), ("b2", 3182), ("b3", 3183)])
 def test_journals_of_apache_hold_every_entry(name: str, port: int) -> None:
     records = records_of(fixture_path("bookies-clean", name, "journal", "current"))

@@ -28,7 +28,6 @@ def _segments() -> list[tuple[str, str, str]]:
     ]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("stream", "name", "data"), _segments())
 def test_a_segment_is_written_as_it_was_read(stream: str, name: str, data: str) -> None:
     segment = log_segment.decode(data.encode())

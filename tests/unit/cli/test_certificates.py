@@ -76,7 +76,6 @@ def test_a_certificate_is_renewed_in_its_last_month_and_keeps_what_it_says(tmp_p
     assert (tmp_path / "authority.pem").read_bytes() == before
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("hosts", "role"), [(["b1", "b9"], "bookie"), (["b1"], "admin")])
 def test_other_names_and_roles_need_another_certificate(tmp_path: Path, hosts: list[str], role: str) -> None:
     folder = CaDirectory(tmp_path, NOW)

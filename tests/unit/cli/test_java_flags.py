@@ -23,7 +23,6 @@ def started(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> list[BookieSetti
     return found
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("flags", "own"),
     [

@@ -140,7 +140,6 @@ def test_every_method_that_judges_its_result_has_a_case():
     assert judging == {case[0] for case in CASES}
 
 
-@pytest.mark.slow
 def test_a_replacement_is_recorded_with_both_bookies(bkctl, recorded):
     bkctl("metadata", "replace-bookie", "f", "e", "--yes")
     assert "(old=f, new=e" in recorded["BookKeeperAdmin.replace_bookie"].text

@@ -140,7 +140,6 @@ def test_names_are_cut_in_any_encoding(monkeypatch: pytest.MonkeyPatch) -> None:
     assert lines[1:] == ["pulsar-prod-bookkeeper-9~", "pulsar-prod-bookkeeper-10~"]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("width", [1, 20, 40, 80, 200])
 def test_rows_beyond_the_measured_ones_lose_nothing(width: int) -> None:
     columns = [Column("bookie_id"), Column("state"), Column("error")]
@@ -259,7 +258,6 @@ def test_limit_counts_after_filter_and_sort() -> None:
     assert ids(limit=2, sort="ledger_id") == [7, 9]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("sort", ["segments", "-segments"])
 def test_sorted_rows_beyond_the_limit_are_not_kept(sort: str) -> None:
     """Those that are equal stay in their order, as without a limit."""

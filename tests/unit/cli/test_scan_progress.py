@@ -36,7 +36,6 @@ def drawn(monkeypatch: pytest.MonkeyPatch) -> list[float]:
     return counts
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("words", ["ledger list", "ledger list -o name", "shell listledgers -meta"])
 def test_a_listing_shows_progress_only_if_it_goes_to_a_file(
     filled: str,

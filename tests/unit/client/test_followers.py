@@ -26,7 +26,6 @@ async def _add(ledger, count):
         await ledger.add(payload)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("fault", ["down", "silent"])
 @pytest.mark.parametrize("bookie_id", ["b1", "b2"])
 async def test_one_bookie_keeps_a_follower_of_an_idle_writer_up_to_date(fault, bookie_id):

@@ -21,7 +21,6 @@ from tests.unit.client.fake_cluster import FakeCluster
 pytestmark = pytest.mark.instant
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("original", [None, Replication(5, 3, 2), Replication(2, 2, 1)])
 async def test_sizes_differ_from_those_of_the_healthy_cluster_only_with_a_shortfall(original):
     bookies = AsyncMock()

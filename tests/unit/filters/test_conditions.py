@@ -75,7 +75,6 @@ INVALID = [
 ]  # fmt: skip
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("expression", HOLD + DO_NOT_HOLD)
 def test_a_condition(expression):
     assert parse_condition(expression, FIELDS, NOW_MS)(ROW) is (expression in HOLD)

@@ -199,7 +199,6 @@ async def test_a_read_that_timed_out_is_repeated_and_the_outcome_of_a_write_is_u
         await tree.close()
 
 
-@pytest.mark.slow
 async def test_many_reads_are_repeated_if_one_is_throttled_and_fail_on_an_unknown_error() -> None:
     """No failure is taken for a node that is not there, and none keeps a place among those in flight."""
     paths = [f"/{number}" for number in range(100)]

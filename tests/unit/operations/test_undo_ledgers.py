@@ -40,7 +40,6 @@ async def test_an_old_writer_cannot_write_a_ledger_that_came_back(site: Site) ->
             await site.other.ledgers.write(ledger_id, METADATA, version)
 
 
-@pytest.mark.slow
 @on_site
 async def test_versions_rise_through_every_way_back_even_with_stale_records(site: Site) -> None:
     ledger_id = await site.ledger()

@@ -14,7 +14,6 @@ from tests.support.certificates import LOCAL, Authority, authority
 from tests.support.tls import settings_of, shake_hands
 
 
-@pytest.mark.slow
 def test_both_sides_read_pem_and_pkcs12(tmp_path: Path) -> None:
     stores = {
         "pem": authority().write_pem(tmp_path / "pem"),

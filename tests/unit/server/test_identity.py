@@ -207,7 +207,6 @@ def test_ledger_directories_on_one_disk_are_rejected_if_that_is_configured(tmp_p
         pass
 
 
-@pytest.mark.slow
 async def test_journal_and_ledgers_may_be_in_one_directory(tmp_path: Path) -> None:
     where, metadata = f"{tmp_path}/all", MemoryStore()
     for _ in range(2):

@@ -76,7 +76,6 @@ class Directory:
                 self._reported = self._written
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
 def test_adds_that_the_disk_can_carry_never_wait(seed: int) -> None:
     draw = random.Random(seed)
@@ -88,7 +87,6 @@ def test_adds_that_the_disk_can_carry_never_wait(seed: int) -> None:
     assert directory.refused == 0
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
 def test_an_overload_gets_the_rate_of_the_disk_with_short_waits_even_if_that_rate_falls(seed: int) -> None:
     draw = random.Random(seed)

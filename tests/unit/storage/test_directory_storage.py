@@ -325,7 +325,6 @@ def test_a_deleted_ledger_is_gone_from_caches_and_disk(
     assert list(directory.loader.load_entry_ids(2)) == [0, 1, 2]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("rotate_at", [1, 2, 3])
 def test_t9_a_recreated_ledger_keeps_its_new_entries_and_none_of_the_old(
     directory: DirectoryStorage, reopened: Callable[[], DirectoryStorage], rotate_at: int
@@ -484,7 +483,6 @@ def test_records_are_sorted_by_ledger_and_entry_across_all_steps_of_the_sort(
 # The facade
 
 
-@pytest.mark.slow
 def test_ledgers_spread_over_directories_and_stay_there(tmp_path: Path) -> None:
     for _ in range(2):
         storage = LedgerStorage(settings(tmp_path, directories=3), OsFs())

@@ -67,7 +67,6 @@ def test_control_characters_never_reach_a_message(first):
         feed(first, required=False, size=1000)
 
 
-@pytest.mark.slow
 def test_no_mutation_of_another_bookies_proof_is_accepted():
     rng = random.Random(1)
     for _ in range(3000):

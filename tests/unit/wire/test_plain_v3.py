@@ -45,7 +45,6 @@ def test_other_reads_are_left_to_protobuf(loops: Any, asked: pb.Request) -> None
     assert begins_read(frame, 0)
 
 
-@pytest.mark.slow
 def test_whatever_is_plain_protobuf_reads_in_the_same_way(loops: Any) -> None:
     """Requests with damage; some of them still are plain."""
     draw, plain = random.Random(1), [0, 0]

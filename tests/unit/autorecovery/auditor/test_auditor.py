@@ -211,7 +211,6 @@ async def test_an_auditor_of_pulsars_driver_is_respected(cluster: FakeCluster) -
             assert (await client.metadata.tree.get(leader)).data == b'"b1"'
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("lost", [["b2"], ["b2", "b3"]])
 async def test_no_more_ledgers_are_marked_for_a_bookie_that_returns(cluster, lost, monkeypatch):
     ledger_ids = [await cluster.closed_ledger(1)]

@@ -58,7 +58,6 @@ def test_each_version_is_checked(tmp_path: Path, version: int) -> None:
 
 
 # Offsets in an entry's record: length, ledger id, entry id, LAC, length, digest, payload.
-@pytest.mark.slow
 @pytest.mark.parametrize("offset", [4, 11, 12, 19, 20, 27, 35, 36, 39, 40, 139])
 @pytest.mark.parametrize("index", [1, 4])
 def test_flipped_bit_of_an_entry_is_found_at_its_byte(tmp_path: Path, index: int, offset: int) -> None:

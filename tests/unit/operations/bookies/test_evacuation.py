@@ -30,7 +30,6 @@ def _try_again_soon(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(departure_module, "_POLL_S", 0.01)
 
 
-@pytest.mark.slow
 async def test_bookies_that_run_are_emptied_and_get_nothing_new() -> None:
     cluster = FakeCluster(5)
     async with cluster.client() as client:

@@ -239,7 +239,6 @@ async def test_pipelined_adds_wait_together_and_get_their_responses_in_order(tmp
         assert [(a.rc, a.entry_id) for a in answers] == [(0, entry_id) for entry_id in range(50)]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("version", [2, 3])
 async def test_pipelined_adds_that_waited_are_journaled_as_a_run(tmp_path: Path, version: int) -> None:
     """One by one, 4,000 adds held the event loop for 0.3 s at the begin of each ledger."""

@@ -120,7 +120,6 @@ async def test_requests_are_served_between_the_deletions_of_cached_ledgers(tmp_p
         run.cancel()
 
 
-@pytest.mark.slow
 async def test_a_forced_run_or_a_full_disk_ends_the_newest_log_for_any_garbage(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

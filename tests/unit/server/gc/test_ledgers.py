@@ -156,7 +156,6 @@ async def test_only_a_closed_ledger_that_does_not_name_the_bookie_is_handed_off(
         assert not await w.store.underreplication.locked()
 
 
-@pytest.mark.slow
 async def test_every_held_entry_is_read_from_every_bookie_of_its_write_set(tmp_path: Path) -> None:
     async with world(tmp_path) as w:
         ledger_id = await w.create(described("abc", "dbc", last=2500, write_quorum=2))

@@ -201,7 +201,6 @@ def test_journal_backups_leave_space_for_two_more_files_without_pressure(total_b
     assert (disk.journal_bytes == 2 * GIB) == (total_bytes >= (TIB if len(roles) > 1 else 100 * GIB))
 
 
-@pytest.mark.slow
 @given(st.floats(0.81, 0.94), st.integers(0, TIB), st.integers(0, TIB))
 def test_the_early_threshold_follows_the_garbage(usage, garbage_bytes, more_bytes):
     def ratio(size_bytes, since_s=0):

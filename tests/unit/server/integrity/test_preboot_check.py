@@ -424,7 +424,6 @@ async def test_a_lost_journal_puts_all_its_ledgers_in_limbo(tmp_path: Path) -> N
             assert (await wire.ask(read(3, 7))).rc == ResultCode.ETOOMANYREQUESTS.rc
 
 
-@pytest.mark.slow
 async def test_a_bookie_formatted_with_its_cookie_kept_needs_consent(tmp_path: Path) -> None:
     metadata = MemoryStore()
     await _written(tmp_path, metadata)

@@ -82,7 +82,6 @@ async def test_readers_get_what_the_flushes_leave(speed):
     assert (await world.observe(5)).total() > 0.95
 
 
-@pytest.mark.slow
 async def test_each_class_yields_to_the_one_before_it():
     world, previous = World(HDD), "nothing"
     for kind in (IoClass.SCRUB, IoClass.COMPACTION, IoClass.REPAIR, IoClass.READ, IoClass.RECOVERY):
