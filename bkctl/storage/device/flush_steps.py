@@ -86,7 +86,7 @@ class FlushSteps:
         was_alone = scheduler.is_quiet_since(began_s)
         own_s = took_s / max(1, scheduler.flushes)  # concurrent flushes take steps of the same size
         journal_bytes = own_s * self._add_rate(now_s) if scheduler.shares_journal else 0
-        scheduler.model.note_sync(size_bytes, own_s, was_alone=was_alone, journal_bytes=journal_bytes)
+        scheduler.model.note_sync(size_bytes, own_s, now_s, was_alone=was_alone, journal_bytes=journal_bytes)
         self._unmeasured_s = 0.0 if was_alone else self._unmeasured_s + took_s
         if self._unmeasured_s > _UNMEASURED_S_MAX:  # holding the others leaves gaps in which to measure
             self._needs.urgent_until_s = now_s + _URGENT_S

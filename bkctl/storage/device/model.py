@@ -7,13 +7,13 @@ a cloud volume changes its speed when it runs out of burst credits.
 
 from collections import deque
 
+from bkctl.runtime.estimate import RateEstimate
 from bkctl.storage.device.speed_class import SpeedClass
 
 PROBE_BYTES = 4096
 OPERATION_BYTES = 256 << 10  # one operation of a cloud volume, whose limit of IOPS a probe cannot show
 
 _PROBES_MAX = 5
-_STEPS_MAX = 8
 _TRANSFER_SHARE_MIN = 1 / 3  # of a step's duration, in case `operation_s` is too high
 _DURATION_S_MIN = 1e-6
 
@@ -31,11 +31,11 @@ class DeviceModel:
         self.is_fast = True
         self._speed_class = SpeedClass()
         self._probes_s: deque[float] = deque(maxlen=_PROBES_MAX)
-        self._steps: deque[tuple[int, float]] = deque(maxlen=_STEPS_MAX)  # sizes and transfer times
+        self._transfers = RateEstimate(0.0)
 
     @property
     def is_measured(self) -> bool:
-        return bool(self._probes_s and self._steps)
+        return bool(self._probes_s and self._transfers.assumed_per_s)
 
     @property
     def piece_bytes(self) -> int:
@@ -46,7 +46,9 @@ class DeviceModel:
         """Return how long a sync of this size is expected to take."""
         return self.operation_s + size_bytes / self.bytes_per_s
 
-    def note_sync(self, size_bytes: int, took_s: float, *, was_alone: bool, journal_bytes: float = 0) -> None:
+    def note_sync(
+        self, size_bytes: int, took_s: float, now_s: float, *, was_alone: bool, journal_bytes: float = 0
+    ) -> None:
         """Learn from a sync. Unless it `was_alone`, it may have queued, and only gives a minimum speed.
 
         `journal_bytes` is what a journal has written to the same device meanwhile.
@@ -58,17 +60,10 @@ class DeviceModel:
             self._probes_s.append(took_s)
             self.operation_s = min(self._probes_s.copy())  # a busy CPU or a pause only lengthens a sample
         if size_bytes > PROBE_BYTES:
-            self._steps.append((size_bytes, max(took_s - self.operation_s, took_s * _TRANSFER_SHARE_MIN)))
-            self.bytes_per_s = self._transfer_rate()
+            transfers = self._transfers
+            transfers.note(size_bytes, max(took_s - self.operation_s, took_s * _TRANSFER_SHARE_MIN), now_s)
+            # An idle device keeps its speed, so the last estimate remains when its samples are forgotten.
+            self.bytes_per_s = transfers.assumed_per_s = transfers.per_s(now_s)
         if was_alone:
             self._speed_class.note_sync(size_bytes, took_s, self.operation_s, journal_bytes)
             self.is_fast = self._speed_class.is_fast
-
-    def _transfer_rate(self) -> float:
-        """Return the mean rate of the steps except the slowest, which may have met a pause.
-
-        A median would overlook a token bucket, which lets most steps pass at once and delays the others.
-        """
-        steps = sorted(self._steps.copy(), key=lambda step: step[0] / step[1])
-        counted = steps[1:] or steps
-        return sum(size_bytes for size_bytes, _ in counted) / sum(transfer_s for _, transfer_s in counted)

@@ -67,7 +67,7 @@ async def test_adds_are_isolated_from_any_load_on_a_disk_whose_speed_changes(see
 async def test_an_idle_disk_holds_nothing_back(kind):
     world = World(HDD)
     world.add_rate = 1000  # which needs only the journal's disk
-    world.io.model.note_sync(4096, 0.008, was_alone=True)
+    world.io.model.note_sync(4096, 0.008, 0, was_alone=True)
     world.start(Load(kind, clients=2))
     assert (await world.observe(2))[kind] > 0.99
     assert world.io.usage().classes[kind].held_s == 0
