@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any
 
 from bkctl.config.bookie import BookieSettings
+from bkctl.runtime.cpu_limit import CpuLimit, find_cpu_limit
 from bkctl.runtime.memory_limit import MemoryLimit, find_memory_limit
 from bkctl.runtime.servers import stop_accepting
 from bkctl.server.identity import DirectoryLocks, bind_port, lock_directories
@@ -48,6 +49,9 @@ class Environment:
 
     def memory_limit(self) -> MemoryLimit:
         return find_memory_limit()
+
+    def cpu_limit(self) -> CpuLimit:
+        return find_cpu_limit()
 
     async def open_port(self, settings: BookieSettings) -> Port:
         """Bind the bookie's port. Raises BookieStartError if it is in use or not permitted."""

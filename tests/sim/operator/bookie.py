@@ -18,6 +18,7 @@ from bkctl.client.factory import open_store
 from bkctl.client.repair.peers import ClientPeers
 from bkctl.config.bookie import BookieSettings
 from bkctl.formats.index import entry_key
+from bkctl.runtime.cpu_limit import CpuLimit
 from bkctl.runtime.memory_limit import MemoryLimit
 from bkctl.server.component import BookieView
 from bkctl.server.environment import Environment
@@ -145,6 +146,9 @@ class SimEnvironment(Environment):
 
     def memory_limit(self) -> MemoryLimit:
         return MemoryLimit(2 << 30)
+
+    def cpu_limit(self) -> CpuLimit:
+        return CpuLimit()
 
     async def open_port(self, settings: BookieSettings) -> Any:
         async def nothing() -> None:

@@ -3,8 +3,8 @@
 import pytest
 
 from bkctl.runtime.memory_limit import find_memory_limit
+from tests.unit.runtime.proc_files import V1, V2, write_proc
 
-V1, V2 = "cgroup cgroup rw,cpu,memory", "cgroup2 cgroup2 rw,memory_recursiveprot"
 MACHINE = (8192, True)
 UNLIMITED = 9223372036854771712
 CASES = {
@@ -26,14 +26,7 @@ CASES = {
 @pytest.mark.parametrize("case", CASES)
 def test_the_lowest_limit_applies(tmp_path, case):
     groups, root, kind, limits, expected = CASES[case]
-    files = {f"the groups/{name}": value for name, value in limits.items()} | {
-        "meminfo": "MemTotal:   8 kB",
-        "7/cgroup": groups,
-        "self/mountinfo": rf"30 25 0:26 {root} {tmp_path}/the\040groups rw shared:4 - {kind}",
-    }
-    for name, value in files.items():
-        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
-        (tmp_path / name).write_text(f"{value}\n")
+    write_proc(tmp_path, groups, root, kind, limits)
     assert find_memory_limit(7, tmp_path)[:2] == expected
 
 
