@@ -10,7 +10,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 
-from tests.support import memory_limit
+from tests.support import cgroups, memory_limit
 from tests.support.jdk import jdk_of_at_least
 from tests.support.ssh import find_sshd
 from tests.upgrade import PREVIOUS_RELEASE
@@ -59,7 +59,7 @@ def _can_limit_memory() -> bool:
     try:
         with memory_limit.MemoryLimit(512):
             return True
-    except (memory_limit.NoCgroupError, OSError):
+    except (cgroups.NoCgroupError, OSError):
         return False
 
 
@@ -133,7 +133,7 @@ NEEDS: dict[str, list[Prerequisite]] = {
     "pulsar-constrained": [
         *_MAVEN,
         *_COMPILER,
-        Prerequisite(f"a writable memory cgroup ({memory_limit.VARIABLE}=PATH)", _can_limit_memory),
+        Prerequisite(f"a writable memory cgroup ({cgroups.VARIABLE}=PATH)", _can_limit_memory),
     ],
     "pulsar-migration": _PULSAR_5,
     "oxia-test": [

@@ -15,11 +15,13 @@ import pytest
 
 from bkctl.formats.service_info import ADMIN_GRPC, BOOKIE_RPC, decode
 from bkctl.metadata.store import MetadataStore
+from bkctl.runtime.cpu_limit import find_cpu_limit
+from bkctl.runtime.memory_limit import find_memory_limit
 from tests.support.bookie_process import index_processes
+from tests.support.cgroups import NoCgroupError
 from tests.support.cluster import Cluster
 from tests.support.disks import UNLIMITED, Disks, Speed
 from tests.support.link import ZOOKEEPER, Link
-from tests.support.memory_limit import NoCgroupError
 from tests.support.polling import eventually
 from tests.support.throttled_disks import ThrottledDisks
 from tests.support.timeouts import blocking_client
@@ -261,6 +263,25 @@ def test_a_memory_limit_covers_the_processes_of_a_bookie_and_counts_kills(tmp_pa
             bookie.start()
         assert limit.oom_kills >= 1
     assert not limit.directory.exists()
+
+
+@pytest.mark.long  # because it needs a writable cgroup
+def test_a_cpu_quota_throttles_a_bookie_that_also_has_a_memory_limit(tmp_path):
+    with Cluster(tmp_path) as cluster:
+        bookie = cluster.add()
+        try:
+            cluster.limit_memory(bookie, 512)
+            quota = cluster.limit_cpu(bookie, 0.25)
+        except NoCgroupError as error:
+            pytest.skip(str(error))
+        bookie.start()
+        limit = find_cpu_limit(bookie.process.pid)
+        assert (limit.cpus(), find_memory_limit(bookie.process.pid).size_bytes) == (0.25, 512 << 20)
+        quota.resize(0.01)
+        assert limit.cpus() == 0.01
+        eventually(lambda: quota.throttled_periods and limit.throttled_s(), "the bookie is throttled")
+        quota.resize(0.25)
+    assert not quota.directory.exists()
 
 
 @pytest.mark.long  # because it needs root

@@ -11,9 +11,9 @@ import pytest
 
 from bkctl.types import LedgerId
 from tests.integration.small_disk import unmount
+from tests.support.cgroups import NoCgroupError
 from tests.support.cluster import Cluster
 from tests.support.disks import UNLIMITED
-from tests.support.memory_limit import NoCgroupError
 from tests.support.polling import eventually
 from tests.support.timeouts import connect_client
 

@@ -22,10 +22,10 @@ from bkctl.formats.pb import wire_pb2 as pb
 from bkctl.formats.result_code import ResultCode
 from bkctl.types import DigestType
 from tests.support.certificates import authority
+from tests.support.cgroups import NoCgroupError
 from tests.support.cluster import Cluster
 from tests.support.disks import CLOUD
 from tests.support.embedded_bookie import KEY, Wire, add, entry, read
-from tests.support.memory_limit import NoCgroupError
 
 pytestmark = pytest.mark.long  # because it needs a writable cgroup
 

@@ -8,11 +8,14 @@ from pathlib import Path
 from typing import Any, Self, TypeVar
 
 from tests.support.bookie_process import BookieProcess, bkctl
+from tests.support.cgroups import ChildGroup
+from tests.support.cpu_quota import CpuQuota
 from tests.support.disks import Disks, Speed, Volume
 from tests.support.link import Link
 from tests.support.memory_limit import MemoryLimit
 
 T = TypeVar("T")
+Group = TypeVar("Group", bound=ChildGroup)
 
 
 class Cluster(Sequence[BookieProcess]):
@@ -41,6 +44,7 @@ class Cluster(Sequence[BookieProcess]):
         self.uri = uri or f"sqlite://{directory}/metadata.db"
         self._settings, self._initializes = settings, initialize
         self._bookies: list[Any] = []
+        self._groups: dict[str, ChildGroup] = {}  # of the latest limit, by bookie
         self._resources = ExitStack()
         for _ in range(count):
             self.add()
@@ -137,9 +141,16 @@ class Cluster(Sequence[BookieProcess]):
 
     def limit_memory(self, bookie: BookieProcess, mib: int) -> MemoryLimit:
         """Limit a stopped bookie together with its index processes. Raises NoCgroupError."""
-        limit = self.keep(MemoryLimit(mib))
-        _wrap(bookie, limit.prefix)
-        return limit
+        return self._confine(bookie, MemoryLimit(mib, beside=self._groups.get(bookie.name)))
+
+    def limit_cpu(self, bookie: BookieProcess, cpus: float) -> CpuQuota:
+        """Give a stopped bookie and its index processes a CPU quota. Raises NoCgroupError."""
+        return self._confine(bookie, CpuQuota(cpus, beside=self._groups.get(bookie.name)))
+
+    def _confine(self, bookie: BookieProcess, group: Group) -> Group:
+        self._groups[bookie.name] = self.keep(group)
+        _wrap(bookie, group.prefix)
+        return group
 
     def link(self, rtt_ms: float = 0, mbit_per_s: float = 0) -> tuple[Link, str]:
         """Return a new link to a cluster on ZooKeeper, and the metadata URI for the clients behind it."""

@@ -1,23 +1,9 @@
-"""A container's memory limit for any program, in a new cgroup. No existing group is changed.
+"""A container's memory limit for any program, in a new cgroup."""
 
-The new group is a child of this process's own. With cgroup v2, only the root or a group without processes can
-limit its children, so BKCTL_TEST_CGROUP must usually name the directory of a group that is delegated to you.
-"""
-
-import os
-import signal
-import tempfile
-from contextlib import suppress
 from pathlib import Path
-from typing import NamedTuple, Self
+from typing import NamedTuple
 
-from tests.support.polling import eventually
-
-VARIABLE = "BKCTL_TEST_CGROUP"
-
-
-class NoCgroupError(Exception):
-    """This process cannot create a cgroup with the limit that it needs."""
+from tests.support.cgroups import ChildGroup
 
 
 class _Names(NamedTuple):
@@ -32,44 +18,12 @@ _V1 = _Names("limit_in_bytes", "swappiness", "max_usage_in_bytes", "oom_control"
 _V2 = _Names("max", "swap.max", "peak", "events", "anon")
 
 
-def find_own_group(process: Path = Path("/proc/self"), controller: str = "memory") -> Path:
-    """Return the directory of a process's cgroup for one controller."""
-    groups = {}
-    for line in (process / "cgroup").read_text().splitlines():
-        _, controllers, path = line.split(":", 2)
-        groups |= dict.fromkeys(controllers.split(","), Path(path))
-    is_v1 = controller in groups
-    group = groups.get(controller if is_v1 else "")
-    for line in (process / "mountinfo").read_text().splitlines():
-        _, _, _, root, mount_point, *_, kind, _, options = line.split(" ")
-        matches = kind == "cgroup" and controller in options.split(",") if is_v1 else kind == "cgroup2"
-        if matches and group and group.is_relative_to(root):
-            return mount_point / group.relative_to(root)
-    raise NoCgroupError(f"no cgroup file system with the {controller} controller is mounted")
+class MemoryLimit(ChildGroup):
+    """Limits the processes that start with `prefix`, and their children, to `mib` in total, without swap."""
 
-
-class MemoryLimit:
-    """Limits the processes that start with `prefix`, and their children, to `mib` in total, without swap.
-
-    The end of its `with` block kills those that remain, and removes the group.
-    """
-
-    def __init__(self, mib: int) -> None:
-        parent = Path(os.environ.get(VARIABLE) or find_own_group())
-        advice = f"set {VARIABLE} to a writable cgroup whose children have the memory controller"
-        delegated = parent / "cgroup.subtree_control"
-        if (parent / f"memory.{_V1.limit}").exists():
-            self._names = _V1
-        elif delegated.exists() and "memory" in delegated.read_text().split():
-            self._names = _V2
-        else:
-            raise NoCgroupError(f"{parent} cannot limit the memory of a child group; {advice}")
-        try:
-            self.directory = Path(tempfile.mkdtemp(prefix="bkctl-test-", dir=parent))
-        except OSError as error:
-            raise NoCgroupError(f"cannot create a group in {parent}: {error.strerror}; {advice}") from error
-        self._members = self.directory / "cgroup.procs"
-        self.prefix = ["sh", "-c", 'echo $$ >"$0" && exec "$@"', str(self._members)]
+    def __init__(self, mib: int, beside: ChildGroup | None = None) -> None:
+        super().__init__("memory", f"memory.{_V1.limit}", beside)
+        self._names = _V1 if self.is_v1 else _V2
         try:
             self.resize(mib)
             if (swap := self._file(self._names.swap)).exists():
@@ -79,12 +33,6 @@ class MemoryLimit:
         except BaseException:
             self.directory.rmdir()
             raise
-
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        eventually(self._remove, f"{self.directory} is removed")
 
     def resize(self, mib: int) -> None:
         self._file(self._names.limit).write_text(str(mib << 20))
@@ -116,11 +64,3 @@ class MemoryLimit:
 
     def _read_key(self, name: str, key: str) -> int:
         return int(dict(map(str.split, self._file(name).read_text().splitlines()))[key])
-
-    def _remove(self) -> bool:
-        for pid in self._members.read_text().split():
-            with suppress(ProcessLookupError):
-                os.kill(int(pid), signal.SIGKILL)
-        with suppress(OSError):  # it is busy until they have exited
-            self.directory.rmdir()
-        return not self.directory.exists()

@@ -12,8 +12,8 @@ from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import Self
 
+from tests.support.cgroups import NoCgroupError, find_own_group
 from tests.support.disks import Speed, VolumeCounts, evict
-from tests.support.memory_limit import NoCgroupError, find_own_group
 from tests.support.polling import eventually
 
 _SECTOR_BYTES, _WRITTEN_SECTORS, _FLUSHES = 512, 6, 15  # the last two are fields of a device's `stat`

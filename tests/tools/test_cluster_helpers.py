@@ -6,8 +6,10 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.cgroups import VARIABLE, NoCgroupError, find_own_group
+from tests.support.cpu_quota import CpuQuota
 from tests.support.link import Link
-from tests.support.memory_limit import VARIABLE, MemoryLimit, NoCgroupError, find_own_group
+from tests.support.memory_limit import MemoryLimit
 
 MOUNTS = """\
 30 25 0:26 / /groups/unified rw shared:4 - cgroup2 cgroup2 rw
@@ -41,6 +43,14 @@ def test_a_v2_limit_needs_a_parent_that_delegates_memory(tmp_path, monkeypatch):
     for name, text in {"peak": "9\n", "stat": "anon 5\nfile 4\n", "events": "oom 3\noom_kill 2\n"}.items():
         (limit.directory / f"memory.{name}").write_text(text)
     assert (limit.peak_bytes, limit.anonymous_bytes, limit.oom_kills) == (9, 5, 2)
+
+
+def test_the_v2_limits_of_one_process_share_a_group(tmp_path, monkeypatch):
+    monkeypatch.setenv(VARIABLE, str(tmp_path))
+    (tmp_path / "cgroup.subtree_control").write_text("cpu memory\n")
+    memory = MemoryLimit(1)
+    assert CpuQuota(0.25, beside=memory).prefix == memory.prefix
+    assert (memory.directory / "cpu.max").read_text() == "25000"
 
 
 def test_concurrent_requests_are_one_round_trip():
