@@ -78,7 +78,6 @@ class Listener:
     def _housekeep(self) -> None:
         """Run the housekeeping that is due about once a second."""
         self._rejections.log_suppressed()
-        self._sockets.reclaim(asyncio.get_running_loop().time())
         if self._entrance.authenticator is not None:
             self._entrance.authenticator.refresh(self.connections)
 

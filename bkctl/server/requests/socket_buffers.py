@@ -1,8 +1,9 @@
 """Keeps the kernel's buffers of all connections within a budget, because cgroup v2 charges them to the pod.
 
-*Receiving.* Every socket has a base size, with which the expected number of connections fits. Busy sockets
-grow into the rest, and each may take a part of what the others leave. If the budget affords the kernel's
-default as the base, the kernel tunes a socket until it exceeds that allowance.
+*Receiving.* Every socket has a base size, with which the expected number of connections fits. A socket whose
+window limits its peer grows into the rest, and may take a part of what the others leave. If the budget
+affords the kernel's default as the base, the kernel tunes a socket until it exceeds that allowance. A buffer
+never shrinks, because the kernel would drop the data that its announced window has invited.
 
 *Sending.* TCP_NOTSENT_LOWAT limits the data that waits for the peer's window. It does not limit the data in
 flight, so a long link keeps its throughput.
@@ -12,12 +13,10 @@ The receive side needs SO_BUF_LOCK, which Linux has since 5.14, and is otherwise
 Source: socket(7), tcp(7).
 """
 
-import fcntl
 import socket
+import struct
 import sys
-import termios
 from contextlib import suppress
-from dataclasses import dataclass
 from socket import IPPROTO_TCP, SO_RCVBUF, SOL_SOCKET
 
 from bkctl.config.memory_budget import EXPECTED_CONNECTIONS
@@ -25,18 +24,9 @@ from bkctl.config.memory_budget import EXPECTED_CONNECTIONS
 _SO_BUF_LOCK, _UNLOCKED, _RECEIVE_LOCKED = 72, 0, 2  # a locked buffer is not tuned by the kernel
 _BUFFER_BYTES_MIN = 16 << 10  # `send_whole` relies on a socket accepting this much
 _SEGMENT_BYTES_MAX = 32767  # the highest value of TCP_MAXSEG
-_PARTS_MAX = 24  # among many connections, one may take such a part of the free memory
-_IDLE_S = 2.0
-
-
-@dataclass(slots=True)
-class _Buffer:
-    """The receive buffer of one socket."""
-
-    size_bytes: int
-    is_tuned: bool  # by the kernel
-    shrinks_to_bytes: int = 0  # set while the peer uses up the window of the present size
-    idle_since_s: float | None = None
+_PARTS_MIN, _PARTS_MAX = 4, 24  # a socket may take one such part of the free memory
+_RECEIVE_SPACE = struct.Struct("96xI")  # tcpi_rcv_space of TCP_INFO: the most that was read in one round trip
+_ROUND_TRIPS = 4  # a buffer of this many lets the peer double its rate, because half of it is overhead
 
 
 class SocketBuffers:
@@ -47,8 +37,7 @@ class SocketBuffers:
         self._receive_bytes = bytes_max - self._send_bytes
         self._base_bytes = 0  # 0 if the receive buffers cannot be controlled
         self._is_ample = True
-        self._buffers: dict[socket.socket, _Buffer] = {}
-        self._grown: dict[socket.socket, _Buffer] = {}
+        self._sizes: dict[socket.socket, int] = {}  # of the receive buffers
         self._grown_bytes = 0  # beyond the base size
         self._senders = 1  # the number of connections for which the limit of unsent bytes is calculated
 
@@ -72,7 +61,7 @@ class SocketBuffers:
 
     def add(self, sock: socket.socket) -> int:
         """Limit a new connection. Return the number of received bytes after which `adjust` is due."""
-        self._buffers[sock] = _Buffer(self._base_bytes, self._is_ample)
+        self._sizes[sock] = self._base_bytes
         if not self._is_ample:
             with suppress(OSError):
                 sock.setsockopt(SOL_SOCKET, _SO_BUF_LOCK, _RECEIVE_LOCKED)
@@ -81,16 +70,15 @@ class SocketBuffers:
         return self._base_bytes or sys.maxsize
 
     def remove(self, sock: socket.socket) -> None:
-        if sock in self._buffers:
-            self._record(sock, self._base_bytes)
-            del self._buffers[sock]
+        if sock in self._sizes:
+            self._grown_bytes -= self._sizes.pop(sock) - self._base_bytes
             self._follow_count()
 
     def _follow_count(self) -> None:
         """Divide the unsent bytes again if the number of connections has changed much."""
-        if not self._senders // 4 <= len(self._buffers) <= self._senders:
-            self._senders = max(1, 2 * len(self._buffers))
-            for sock in self._buffers:
+        if not self._senders // 4 <= len(self._sizes) <= self._senders:
+            self._senders = max(1, 2 * len(self._sizes))
+            for sock in self._sizes:
                 self._limit_unsent(sock)
 
     def _limit_unsent(self, sock: socket.socket) -> None:
@@ -101,69 +89,37 @@ class SocketBuffers:
 
     @property
     def _free_bytes(self) -> int:
-        count = max(len(self._buffers), EXPECTED_CONNECTIONS)
+        count = max(len(self._sizes), EXPECTED_CONNECTIONS)
         return (
             max(self._receive_bytes - count * self._base_bytes, self._receive_bytes // 4) - self._grown_bytes
         )
 
     def adjust(self, sock: socket.socket) -> int:
-        """Move a busy socket's buffer towards its allowance. Return the bytes until the next call."""
-        if (buffer := self._buffers.get(sock)) is None:
+        """Let a busy socket's buffer grow within its allowance. Return the bytes until the next call."""
+        if (size_bytes := self._sizes.get(sock)) is None:
             return sys.maxsize
-        buffer.idle_since_s = None
-        available_bytes = max(0, self._free_bytes + buffer.size_bytes - self._base_bytes)
-        allowed_bytes = self._base_bytes + available_bytes // min(2 + len(self._buffers) // 4, _PARTS_MAX)
+        available_bytes = max(0, self._free_bytes + size_bytes - self._base_bytes)
+        parts = min(_PARTS_MIN + len(self._sizes) // 4, _PARTS_MAX)
+        allowed_bytes = self._base_bytes + available_bytes // parts
         with suppress(OSError):
-            if buffer.is_tuned:
-                self._record(sock, _size_of(sock))
-                if buffer.size_bytes > allowed_bytes:
-                    sock.setsockopt(SOL_SOCKET, _SO_BUF_LOCK, _RECEIVE_LOCKED)
-                    buffer.is_tuned = False
-            elif buffer.shrinks_to_bytes:
-                if _unread_bytes(sock) <= buffer.shrinks_to_bytes // 4:
-                    self._resize(sock, buffer.shrinks_to_bytes)
-            elif 2 * buffer.size_bytes > 3 * allowed_bytes:
-                # The kernel would drop what the peer may already send, so the window shrinks first.
-                sock.setsockopt(IPPROTO_TCP, socket.TCP_WINDOW_CLAMP, allowed_bytes // 2)
-                buffer.shrinks_to_bytes = allowed_bytes
-            elif 3 * buffer.size_bytes <= 2 * allowed_bytes:
-                self._resize(sock, min(2 * buffer.size_bytes, allowed_bytes))
-        return buffer.size_bytes // 2 if buffer.is_tuned else buffer.size_bytes
-
-    def reclaim(self, now_s: float) -> None:
-        """Return idle sockets to the base size while little is free. Call it about once a second."""
-        for sock, buffer in list(self._grown.items()):
-            if self._free_bytes >= self._grown_bytes // 2:
-                return
-            if buffer.idle_since_s is None:
-                buffer.idle_since_s = now_s
-            elif now_s - buffer.idle_since_s >= _IDLE_S:
-                buffer.idle_since_s = now_s
-                with suppress(OSError):
-                    if not _unread_bytes(sock):
-                        self._resize(sock, self._base_bytes)
-
-    def _resize(self, sock: socket.socket, size_bytes: int) -> None:
-        buffer = self._buffers[sock]
-        buffer.is_tuned, buffer.shrinks_to_bytes = False, 0
-        if size_bytes < buffer.size_bytes:
-            sock.setsockopt(SOL_SOCKET, SO_RCVBUF, size_bytes // 2)  # the kernel doubles it
-        _enlarge(sock, size_bytes)
-        sock.setsockopt(IPPROTO_TCP, socket.TCP_WINDOW_CLAMP, size_bytes)
-        self._record(sock, _size_of(sock))
-
-    def _record(self, sock: socket.socket, size_bytes: int) -> None:
-        buffer = self._buffers[sock]
-        self._grown_bytes += size_bytes - buffer.size_bytes
-        buffer.size_bytes = size_bytes
-        if size_bytes > self._base_bytes:
-            self._grown[sock] = buffer
-        else:
-            self._grown.pop(sock, None)
+            if self._is_ample:
+                lock = _RECEIVE_LOCKED if _size_of(sock) > allowed_bytes else _UNLOCKED
+                sock.setsockopt(SOL_SOCKET, _SO_BUF_LOCK, lock)
+            elif 2 * (wanted_bytes := min(allowed_bytes, _needed_bytes(sock))) >= 3 * size_bytes:
+                _enlarge(sock, wanted_bytes)
+            self._sizes[sock] = _size_of(sock)
+            self._grown_bytes += self._sizes[sock] - size_bytes
+        return self._sizes[sock] // 2
 
 
 def _size_of(sock: socket.socket) -> int:
     return sock.getsockopt(SOL_SOCKET, SO_RCVBUF)
+
+
+def _needed_bytes(sock: socket.socket) -> int:
+    """Return the size of a receive buffer that would not limit the peer."""
+    info = sock.getsockopt(IPPROTO_TCP, socket.TCP_INFO, _RECEIVE_SPACE.size)
+    return _ROUND_TRIPS * int(_RECEIVE_SPACE.unpack(info)[0])
 
 
 def _enlarge(sock: socket.socket, size_bytes: int) -> None:
@@ -180,9 +136,4 @@ def _enlarge(sock: socket.socket, size_bytes: int) -> None:
         sock.setsockopt(SOL_SOCKET, socket.SO_RCVLOWAT, size_bytes * eighths // 8)
     sock.setsockopt(SOL_SOCKET, socket.SO_RCVLOWAT, 1)
     sock.setsockopt(SOL_SOCKET, _SO_BUF_LOCK, _RECEIVE_LOCKED)
-
-
-def _unread_bytes(sock: socket.socket) -> int:
-    if (fd := sock.fileno()) < 0:
-        return 0
-    return int.from_bytes(fcntl.ioctl(fd, termios.FIONREAD, bytes(4)), sys.byteorder)
+    sock.setsockopt(IPPROTO_TCP, socket.TCP_WINDOW_CLAMP, size_bytes)

@@ -1,6 +1,7 @@
 """The sizes that the kernel reports for real sockets under a budget."""
 
 import random
+import select
 import socket
 from contextlib import ExitStack, suppress
 
@@ -27,9 +28,14 @@ class Server(ExitStack):
         self.buffers.add(accepted)
         return client, accepted
 
-    def keep_busy(self, *sockets: socket.socket) -> None:
-        for sock in sockets * 30:
-            self.buffers.adjust(sock)
+    def transfer(self, client: socket.socket, accepted: socket.socket, size_bytes: int) -> None:
+        """Send as fast as the window allows, and adjust the buffer after each read."""
+        unsent = memoryview(bytes(size_bytes))
+        while size_bytes:
+            if unsent and select.select([], [client], [], 0)[1]:
+                unsent = unsent[client.send(unsent) :]
+            size_bytes -= len(accepted.recv(MIB))
+            self.buffers.adjust(accepted)
 
 
 def size_of(sock: socket.socket) -> int:
@@ -37,32 +43,42 @@ def size_of(sock: socket.socket) -> int:
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_busy_sockets_share_the_budget_and_idle_ones_return_it(seed):
+def test_buffers_stay_within_the_budget_and_never_shrink(seed):
     draw = random.Random(seed)
     bytes_max = draw.randint(24, 100) * MIB
     with Server(bytes_max) as server:
-        sockets = [server.connect()[1] for _ in range(100)]
-        base_bytes = size_of(sockets[0])
-        for now_s in range(0, 300, 10):
-            busy = draw.sample(sockets, draw.choice([1, 3, 20]))
-            for later_s in (0, 6):
-                server.keep_busy(*busy)
-                server.buffers.reclaim(now_s + later_s)
-            server.keep_busy(*busy)
-            assert sum(map(size_of, sockets)) + (1000 - len(sockets)) * base_bytes <= bytes_max * 3 // 4
-            assert min(map(size_of, busy)) >= 2 * base_bytes
-            idle_bytes = sum(size_of(sock) - base_bytes for sock in sockets if sock not in busy)
-            assert idle_bytes <= bytes_max // 4
-            busy[0].close()
-            server.keep_busy(busy[0])
-            server.buffers.remove(busy[0])
-            sockets.remove(busy[0])
+        pairs = [server.connect() for _ in range(draw.choice([32, 100]))]
+        sizes = {accepted: size_of(accepted) for _, accepted in pairs}
+        (base_bytes,) = set(sizes.values())
+        for _ in range(20):
+            for client, accepted in draw.sample(pairs, draw.choice([1, 3, 10])):
+                server.transfer(client, accepted, draw.choice([1000, 500_000, 2 * MIB]))
+            for _, accepted in pairs:
+                assert size_of(accepted) >= sizes[accepted]
+                sizes[accepted] = size_of(accepted)
+            assert sum(sizes.values()) + (1000 - len(sizes)) * base_bytes <= bytes_max * 3 // 4
+        assert max(sizes.values()) > 2 * base_bytes
+
+
+def test_only_a_busy_socket_grows_and_a_closed_one_returns_its_memory():
+    with Server(28 * MIB) as server:
+        for _ in range(30):
+            client, accepted = server.connect()
+            base_bytes = size_of(accepted)
+            for _ in range(50):
+                server.transfer(client, accepted, 100)
+            assert size_of(accepted) <= 4 * base_bytes
+            server.transfer(client, accepted, 4 * MIB)
+            assert size_of(accepted) > 16 * base_bytes
+            accepted.close()
+            server.buffers.adjust(accepted)
+            server.buffers.remove(accepted)
 
 
 def test_a_grown_socket_offers_a_large_window():
     with Server(28 * MIB) as server:
         client, accepted = server.connect()
-        server.keep_busy(accepted)
+        server.transfer(client, accepted, 16 * MIB)
         client.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 32 << 10)
         client.sendall(bytes(MIB // 2))  # which would time out otherwise
         assert accepted.getsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT) == 1
@@ -73,7 +89,7 @@ def test_a_grown_socket_offers_a_large_window():
 def test_the_kernel_tunes_the_sockets_if_memory_is_ample():
     with Server(4096 * MIB) as server:
         client, accepted = server.connect()
-        server.keep_busy(accepted)
+        server.buffers.adjust(accepted)
         assert accepted.getsockopt(socket.SOL_SOCKET, SO_BUF_LOCK) == 0
         assert size_of(accepted) == size_of(client)
 
