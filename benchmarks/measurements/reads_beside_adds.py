@@ -5,7 +5,7 @@
 Three bookies receive 10,000 adds of 1 KiB per second, and each latency starts when the add is due. The reader
 reads a ledger of 200,000 entries as fast as it can. The variants alternate, and medians are reported.
 
-All processes share the machine's cores. With `--read-share 1`, the bookies never throttle a reader.
+All processes share the machine's cores.
 """
 
 import argparse
@@ -23,7 +23,6 @@ from pathlib import Path
 import psutil
 
 from benchmarks.measurements.budget import bench
-from bkctl.config.bookie import BookieSettings
 from tests.support.cluster import Cluster
 
 ENTRIES = 200_000
@@ -62,11 +61,11 @@ def reads_per_s(received: Callable[[], float], seconds: int) -> float:
     return (received() - before) / (seconds - 1)
 
 
-def measure(home: Path, rate: int, seconds: int, rounds: int, share: float) -> Iterator[list[str]]:
+def measure(home: Path, rate: int, seconds: int, rounds: int) -> Iterator[list[str]]:
     uri = f"sqlite://{home}/metadata.db"
     found: defaultdict[str, list[tuple[float, float, float]]] = defaultdict(list)
     with (
-        Cluster(home, 3, [*DEFAULTS, f"bkctl.readShareMin={share}"], uri=uri),
+        Cluster(home, 3, DEFAULTS, uri=uri),
         ThreadPoolExecutor() as beside,
     ):
         kept = bench("write", uri, "-n", str(ENTRIES), "--keep")["ledger_id"]
@@ -87,13 +86,10 @@ def main() -> None:
     parser.add_argument("--rate", type=int, default=10_000, help="adds per second")
     parser.add_argument("--seconds", type=int, default=8, help="of each run")
     parser.add_argument("--rounds", type=int, default=3)
-    parser.add_argument(
-        "--read-share", type=float, default=BookieSettings().read_share_min, help="of bookies"
-    )
     options = parser.parse_args()
     print("| meanwhile | adds: p50 ms | p99 ms | reads/s |\n| --- | ---: | ---: | ---: |")
     with tempfile.TemporaryDirectory(prefix="bkctl-reads-") as home:
-        for row in measure(Path(home), options.rate, options.seconds, options.rounds, options.read_share):
+        for row in measure(Path(home), options.rate, options.seconds, options.rounds):
             print(f"| {' | '.join(row)} |", flush=True)
 
 

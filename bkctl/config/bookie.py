@@ -140,9 +140,7 @@ class BookieSettings(SecuritySettings):
     disconnects it, after an hour.
     """
     read_share_min: float = _setting("bkctl.readShareMin", 0.1, low=0.01, high=1, reloadable=True)
-    """While adds arrive and the bookie is short of CPU, clients that only read old entries are throttled to
-    about this share of the time. 1 disables throttling. Linux only.
-    """
+    """Has no effect: the bookie serves its connections in turn, and does not delay readers."""
     check_first_adds: bool = _setting("bkctl.checkFirstAdds", True)
     """Before a ledger's first add, check in the metadata store whether its writer was fenced. Before an entry
     is denied to a Java client's recovery, check that the ledger names this bookie. `false` trusts only the

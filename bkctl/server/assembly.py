@@ -125,7 +125,6 @@ def new_read_processor(context: BookieContext, bookie: Bookie, successions: Succ
         recoveries = RecoveryCheck(context.store, successions, context.tasks.spawn, denials.note_metadata)
     return ReadProcessor(
         bookie,
-        settings.read_share_min,
         denials,
         settings.directory_timeout_s,
         recoveries,

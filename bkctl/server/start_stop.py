@@ -311,7 +311,6 @@ class BookieServer:
         self.index_compaction.set_interval(assembly.index_interval_s(settings))
         self.identifier.limiter.set_rate(settings.gc_metadata_reads_per_s)
         self._startup_scan.limiter.set_rate(settings.gc_metadata_reads_per_s)
-        self.reads.throttle.share_min = settings.read_share_min
         if self.integrity is not None:
             self.integrity.limiter.set_rate(settings.integrity_bytes_per_s)
         if self.scrubber is not None:

@@ -130,7 +130,7 @@ class BatchReads:
                 return records, count
         if skipped and entry_id > descriptor.highest_entry_id:  # a tailing reader must not wait for the disk
             return b"", 0
-        began_ns, is_slow = self._bookie.statistics.now_ns(), self._reads.of(directory).history.is_slow
+        is_slow = self._reads.of(directory).history.is_slow
         step_bytes = directory.io.read_bytes(class_of(peer))
 
         def load() -> tuple[bytes, int]:
@@ -145,7 +145,6 @@ class BatchReads:
         except (OSError, CorruptDataError) as error:
             raise disk_error(f"entry {entry_id} of ledger {ledger_id}", error) from error
         self._bookie.statistics.disk_reads += loaded[1]
-        self._reads.throttle.served(peer, began_ns)
         return loaded
 
     async def _striped_records(
@@ -167,7 +166,6 @@ class BatchReads:
             if entries or not wanted or (skipped and wanted[0][1] > descriptor.highest_entry_id):
                 await asyncio.sleep(0)  # yield to other connections
                 return pack_records(entries), len(entries)
-        began_ns = self._bookie.statistics.now_ns()
         step_bytes = min(directory.io.read_bytes(class_of(peer)), _STEP_BYTES_MAX)
         flushed = takewhile(lambda ids: not directory.is_unflushed(entry_key(*ids)), wanted[1:])
         entries = _fitting(await self._reads.load([wanted[0], *flushed], step_bytes), bytes_max)
@@ -178,7 +176,6 @@ class BatchReads:
                 if not skipped:
                     raise
         self._bookie.statistics.disk_reads += len(entries)
-        self._reads.throttle.served(peer, began_ns)
         return pack_records(entries), len(entries)
 
 

@@ -14,13 +14,13 @@ import asyncio
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from bkctl.server.requests.read_throttle import ThrottledPeer
+from bkctl.server.requests.read_peer import ReadPeer
 from bkctl.storage.directory_storage import DirectoryStorage
 
 STALL_S = 0.5  # a backlog is stalled if it needs longer than this; the Java client's adds time out after 5 s
 _PAUSED_SHARE = 0.25  # of the unused bytes; a pause causes no errors, so it leaves the rest to writers
 
-_Key = tuple[ThrottledPeer, DirectoryStorage]
+_Key = tuple[ReadPeer, DirectoryStorage]
 
 
 @dataclass(slots=True)
@@ -46,7 +46,7 @@ class ReadBacklog:
         self._held: dict[_Key, int] = {}
         self._pauses: dict[_Key, _Pauses] = {}
 
-    def add(self, peer: ThrottledPeer, directory: DirectoryStorage, size_bytes: int) -> None:
+    def add(self, peer: ReadPeer, directory: DirectoryStorage, size_bytes: int) -> None:
         """Charge a backlog, and pause its peer if that is due."""
         key = peer, directory
         held_bytes = self._held[key] = self._held.get(key, 0) + size_bytes
@@ -59,7 +59,7 @@ class ReadBacklog:
         pauses.is_paused = True
         peer.pause(pauses.reason)
 
-    def remove(self, peer: ThrottledPeer, directory: DirectoryStorage, size_bytes: int) -> None:
+    def remove(self, peer: ReadPeer, directory: DirectoryStorage, size_bytes: int) -> None:
         """Undo `add`. The peer's next requests may be processed before this returns."""
         key = peer, directory
         self.held_bytes -= size_bytes
@@ -71,10 +71,10 @@ class ReadBacklog:
                 pauses.is_paused = False
                 peer.resume(pauses.reason)
 
-    def held_by(self, peer: ThrottledPeer, directory: DirectoryStorage) -> int:
+    def held_by(self, peer: ReadPeer, directory: DirectoryStorage) -> int:
         return self._held.get((peer, directory), 0)
 
-    def rejects(self, peer: ThrottledPeer, directory: DirectoryStorage) -> bool:
+    def rejects(self, peer: ReadPeer, directory: DirectoryStorage) -> bool:
         """Return whether the peer's next disk read must be rejected."""
         key = peer, directory
         return self._held.get(key, 0) > self._unused_bytes and self._must_not_pause(key)
@@ -87,7 +87,7 @@ class ReadBacklog:
 
     def _must_not_pause(self, key: _Key) -> bool:
         is_stalled = key in self._pauses and self._pauses[key].is_stalled
-        return self._is_slow is not None and (key[0].throttle_state.writes or is_stalled)
+        return self._is_slow is not None and (key[0].writes or is_stalled)
 
     def _check(self, key: _Key, pauses: _Pauses) -> None:
         if self._pauses.get(key) is not pauses or self._is_slow is None:

@@ -5,17 +5,16 @@ from typing import Protocol
 from bkctl.server.peer import Peer
 from bkctl.server.requests.add_coalescer import CoalescingState
 from bkctl.server.requests.connection_memory import ConnectionMemory
-from bkctl.server.requests.read_throttle import ThrottleState
 
 
 class ReadPeer(Peer, Protocol):
     """A `Peer` with the memory accounting and flow control that read responses need."""
 
     account: ConnectionMemory
-    throttle_state: ThrottleState
     coalescing: CoalescingState
     identified: bool  # the client has named this bookie in an identity request
     repairs: bool  # that request has marked the connection's reads as background work
+    writes: bool  # the client has sent an add or a fence
 
     @property
     def remote_address(self) -> object:

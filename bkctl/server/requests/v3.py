@@ -117,7 +117,7 @@ class RequestProcessorV3:
         return True
 
     def _add(self, peer: ReadPeer, request: pb.Request) -> bool:
-        peer.throttle_state.writes = True
+        peer.writes = True
         add = request.addRequest
         body = add.body
         if len(body) < HEADER_BYTES:

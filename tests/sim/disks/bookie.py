@@ -198,7 +198,6 @@ class Machine:
             entry_log_bytes_max=_LOG_BYTES_MAX,
             read_cache_mib=layout.read_cache,
             check_first_adds=bool(layout.check_first_adds),
-            read_share_min=1,
             reserve_file_bytes=0,
             scrub_period_s=0,
             flush_interval_ms=_NEVER_MS,

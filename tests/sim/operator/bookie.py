@@ -233,7 +233,6 @@ class SimBookie:
             ledger_directories=tuple(str(self._directory / f"ledgers{n}") for n in range(ledger_directories)),
             journal_piece_bytes_min=0,
             read_cache_mib=0,
-            read_share_min=1,
             scrub_enabled=False,  # the oracle's reads would repair what a simulation corrupts
             flush_interval_ms=_HOUR_MS,
             disk_check_interval_ms=_HOUR_MS,

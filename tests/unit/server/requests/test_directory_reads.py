@@ -52,7 +52,7 @@ def file_reads():
 @pytest.mark.skipif(not THREAD_IO.exists(), reason="the kernel does not count the I/O of threads")
 async def test_the_event_loop_reads_neither_a_file_nor_the_index(tmp_path, monkeypatch):
     """Even a read with RWF_NOWAIT can wait for a full device queue. The kernel also counts calls from C."""
-    async with running_bookie(tmp_path, **{"bkctl.readShareMin": "1"}) as server:
+    async with running_bookie(tmp_path) as server:
         wire, v3_wire, threads = await Wire.to(server), await Wire.to(server), set()
         for entry_id in range(12):
             assert (await wire.ask(add(7, entry_id))).rc == 0

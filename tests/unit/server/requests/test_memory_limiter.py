@@ -21,7 +21,6 @@ from bkctl.formats.result_code import ResultCode
 from bkctl.server.admission import unknown_ledgers
 from bkctl.server.requests.connection_memory import ConnectionLimits, ConnectionMemory
 from bkctl.server.requests.memory_limiter import REQUEST_HEADROOM_BYTES, MemoryLimiter
-from bkctl.server.requests.read_throttle import ThrottleState
 from bkctl.server.requests.reads import ReadProcessor
 from bkctl.server.requests.rejection_log import RejectionLog
 from bkctl.server.start_stop import BookieServer
@@ -154,12 +153,11 @@ def test_a_negative_size_frees_no_memory(tmp_path: Path, monkeypatch: pytest.Mon
 class _StuckPeer:
     """Takes one answer, then none."""
 
-    closed = repairs = False
+    closed = repairs = writes = False
 
     def __init__(self) -> None:
         self.account = ConnectionMemory(MemoryLimiter(), ConnectionLimits(5 * MIB), self)  # type: ignore[arg-type]
         self.answers: list[bytes] = []
-        self.throttle_state = ThrottleState()
 
     @property
     def reads(self) -> bool:
