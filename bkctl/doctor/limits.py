@@ -1,4 +1,4 @@
-"""Checks whether the operating system allows a bookie the open files and the memory that it needs.
+"""Checks whether the operating system allows a bookie the open files, the memory and the CPU that it needs.
 
 If the bookie is running, its own limits are used, because those of the current shell may differ.
 
@@ -15,12 +15,15 @@ from pathlib import Path
 from bkctl.config.bookie import BookieSettings
 from bkctl.config.memory_budget import plan_memory
 from bkctl.doctor.check import Check, CheckArea, CheckState
+from bkctl.runtime.cgroups import read_file
+from bkctl.runtime.cpu_limit import find_cpu_limit
 from bkctl.runtime.memory_limit import MemoryLimit, find_memory_limit
 
 _BASE_FILES = 64  # libraries, connections to the metadata store, journals and so on
 _FILES_PER_INDEX = 32  # for an empty RocksDB index; each ledger directory has two
 _CONNECTIONS_MIN = 256  # the minimum number of clients that a cluster needs
 _MAP_COUNT_MIN = 65_530  # the kernel's default
+_CPUS_MIN = 1  # with less, the event loop alone can exhaust the quota
 _PROC = Path("/proc")
 
 
@@ -32,6 +35,8 @@ class LimitFacts:
         pid: The bookie that these limits apply to, or None for this process.
         nofile: The limit on open files, or -1 for unlimited.
         stored_files: The number of journal files, entry logs and index files in the directories.
+        cpus: The CPU quota, or 0 if none is visible.
+        throttled_s: The time for which CPU quotas have throttled the process's cgroup.
     """
 
     pid: int | None
@@ -40,11 +45,14 @@ class LimitFacts:
     memory: MemoryLimit
     max_map_count: int | None
     huge_pages: str | None
+    cpus: float = 0.0
+    throttled_s: float = 0.0
 
 
 def limit_facts(settings: BookieSettings, pid: int | None) -> LimitFacts:
     """Probe the limits of the process `pid`, or of this process if it is None."""
     directories = [*settings.journal_directories, *settings.ledger_directories, *settings.index_directories]
+    cpu = find_cpu_limit(pid)
     return LimitFacts(
         pid,
         _nofile(pid),
@@ -52,16 +60,15 @@ def limit_facts(settings: BookieSettings, pid: int | None) -> LimitFacts:
         find_memory_limit(pid),
         _number(_PROC / "sys/vm/max_map_count"),
         _huge_pages(),
+        cpu.cpus(),
+        cpu.throttled_s(),
     )
 
 
 def _nofile(pid: int | None) -> int | None:
     if pid is None:
         return resource.getrlimit(resource.RLIMIT_NOFILE)[0]
-    try:
-        text = (_PROC / str(pid) / "limits").read_text()
-    except OSError:
-        return None
+    text = read_file(_PROC / str(pid) / "limits")
     match = re.search(r"^Max open files\s+(\d+|unlimited)", text, re.MULTILINE)
     if match is None:
         return None
@@ -77,21 +84,14 @@ def _stored_files(directories: Sequence[str]) -> int:
 
 
 def _huge_pages() -> str | None:
-    text = _text(Path("/sys/kernel/mm/transparent_hugepage/enabled"))
-    match = re.search(r"\[(\w+)\]", text or "")
+    text = read_file(Path("/sys/kernel/mm/transparent_hugepage/enabled"))
+    match = re.search(r"\[(\w+)\]", text)
     return match[1] if match else None
 
 
 def _number(path: Path) -> int | None:
-    text = (_text(path) or "").strip()
+    text = read_file(path).strip()
     return int(text) if text.isdigit() else None
-
-
-def _text(path: Path) -> str | None:
-    try:
-        return path.read_text()
-    except OSError:
-        return None
 
 
 # -- checks ---------------------------------------------------------------------------------------
@@ -102,6 +102,7 @@ def check_limits(facts: LimitFacts, settings: BookieSettings) -> list[Check]:
     return [
         check_files(facts, settings),
         check_memory(facts, settings),
+        _check_cpu(facts),
         _check_map_count(facts),
         _check_huge_pages(facts),
     ]
@@ -136,6 +137,16 @@ def check_memory(facts: LimitFacts, settings: BookieSettings) -> Check:
     if not budget.fits:
         return Check(CheckArea.LIMITS, "memory", CheckState.PROBLEM, subject, *budget.describe_excess())
     return Check(CheckArea.LIMITS, "memory", CheckState.OK, subject, budget.describe())
+
+
+def _check_cpu(facts: LimitFacts) -> Check:
+    detail = f"{facts.cpus:.3g} CPU" if facts.cpus else "none is visible"
+    if facts.throttled_s >= 1:
+        detail += f"; throttled for {facts.throttled_s:,.0f} s so far"
+    if 0 < facts.cpus < _CPUS_MIN:
+        fix = "allow 2 CPUs, or remove the limit: limits.cpu in Kubernetes, CPUQuota in a systemd unit"
+        return Check(CheckArea.LIMITS, "cpu", CheckState.WARNING, "CPU limit", detail, fix)
+    return Check(CheckArea.LIMITS, "cpu", CheckState.OK, "CPU limit", detail)
 
 
 def _check_map_count(facts: LimitFacts) -> Check:

@@ -128,6 +128,7 @@ def test_the_whole_document(bkctl: Bkctl, conf: Path, machine: dict[str, Any], t
             "memory.max of its cgroup",
             plan_memory(BookieSettings(), MemoryLimit(8192 * MIB)).describe(),
         ),
+        row("limits", "cpu", "CPU limit", "none is visible"),
         row("limits", "max_map_count", "vm.max_map_count", "65,530"),
         row("limits", "huge_pages", "transparent huge pages", "madvise", "info"),
     ]

@@ -96,6 +96,19 @@ def test_larger_caches_need_more_memory() -> None:
     assert "dbStorage_writeCacheMaxSizeMb" in check.fix
 
 
+@pytest.mark.parametrize(
+    ("cpus", "throttled_s", "state", "detail"),
+    [
+        (0, 90, CheckState.OK, "none is visible; throttled for 90 s so far"),
+        (0.25, 0, CheckState.WARNING, "0.25 CPU"),
+        (1, 0, CheckState.OK, "1 CPU"),
+    ],
+)
+def test_a_cpu_limit_below_one_core_is_a_warning(cpus, throttled_s, state, detail) -> None:
+    checks = limits.check_limits(replace(LIMITS, cpus=cpus, throttled_s=throttled_s), SETTINGS)
+    assert (checks[2].state, checks[2].detail) == (state, detail)
+
+
 def test_few_maps_are_a_warning_and_huge_pages_only_a_note() -> None:
     *_, maps, pages = limits.check_limits(replace(LIMITS, max_map_count=1_000, huge_pages="always"), SETTINGS)
     assert (maps.state, pages.state) == (CheckState.WARNING, CheckState.INFO)
