@@ -387,6 +387,7 @@ def test_panels_do_not_cover_each_other(bkctl: Bkctl) -> None:
     ("kind", "text"),
     [
         ("k8s", "limits: {memory: 3Gi}"),
+        ("k8s", "resizePolicy: [{resourceName: memory, restartPolicy: RestartContainer}]"),
         ("compose", "mem_limit: 3072m"),
         ("systemd", f"memoryBytesMax={3 << 30}"),
     ],

@@ -180,6 +180,8 @@ spec:
             # The bookie sizes its buffers by the limit. With a lower request, the node could evict it.
             requests: {cpu: "1", memory: @{memory}}
             limits: {memory: @{memory}}
+          # The bookie reads its memory limit only at its start.
+          resizePolicy: [{resourceName: memory, restartPolicy: RestartContainer}]
           securityContext: {allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}
           volumeMounts:
             - {name: configuration, mountPath: /etc/bookkeeper, readOnly: true}
