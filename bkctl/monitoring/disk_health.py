@@ -16,6 +16,8 @@ SLOW_FACTOR = 5
 SLOW_MS_MIN = {"journal": 25, "ledgers": 100}  # a healthy rotating disk stays below these
 INCIDENTS_MIN = 3
 
+_WARNINGS = {"gc_throttle": "ADDS_THROTTLED", "cpu_limit": "CPU_THROTTLED", "reads": "READS_QUEUED"}
+
 
 def median_syncs_ms(bookies: Iterable[Bookie]) -> dict[str, float]:
     """Return the cluster's median sync latency for each kind of directory. General overload raises it too."""
@@ -40,8 +42,8 @@ def classify_bottleneck(bottleneck: Bottleneck) -> tuple[str, Severity]:
     """Return the health code and its severity. Any bulk load waits for something, so that is no warning."""
     if bottleneck.saturated:
         return "DISK_SATURATED", Severity.WARNING
-    if bottleneck.resource == "gc_throttle":
-        return "ADDS_THROTTLED", Severity.WARNING
+    if bottleneck.resource in _WARNINGS:
+        return _WARNINGS[bottleneck.resource], Severity.WARNING
     return "ADDS_WAITING", Severity.INFO
 
 

@@ -392,9 +392,11 @@ def _check_statistics(statistics: BookieStatistics, used_ratio: float) -> Iterat
 
 
 def _describe_slow_journal(statistics: BookieStatistics) -> str:
-    if (p99_ms := statistics.journal.sync_p99_ms or 0) >= SYNC_SLOW_MS:
+    # Only `sync_ms` excludes throttled time.
+    is_throttled = any(each.resource == "cpu_limit" for each in statistics.bottlenecks)
+    if (p99_ms := statistics.journal.sync_p99_ms or 0) >= SYNC_SLOW_MS and not is_throttled:
         return f"99 % of its journal syncs take up to {p99_ms:,.0f} ms"
-    if statistics.unsynced_age_ms >= UNSYNCED_SLOW_MS:
+    if statistics.unsynced_age_ms >= UNSYNCED_SLOW_MS and not is_throttled:
         return f"its oldest unsynced journal record is {statistics.unsynced_age_ms // 1000:,} s old"
     return "; ".join(
         f"the journal in {each.path} needs {each.sync_ms:,.0f} ms per sync"

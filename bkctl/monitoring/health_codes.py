@@ -378,6 +378,22 @@ _ALL = (
         "bkctl bookie ping --write {subject}",
     ),
     Explanation(
+        "CPU_THROTTLED",
+        Severity.WARNING,
+        "For 24 s, the CPU limit of the bookie's container, unit or parent cgroup has throttled it at least "
+        "a quarter of the time, summed over its threads. That delays all requests, and hides whether a disk "
+        "is saturated. Raise or remove the limit, or add bookies.",
+        "bkctl bookie ping --write {subject}",
+    ),
+    Explanation(
+        "READS_QUEUED",
+        Severity.WARNING,
+        "For 24 s, a client's read has been queued for a ledger directory for 2 s or more, at least a "
+        "quarter of the time. Clients request more than its disk delivers, so their reads may time out. "
+        "Reduce the reads of backlogs, or use a faster disk.",
+        "bkctl top",
+    ),
+    Explanation(
         "DISK_UNRELIABLE",
         Severity.WARNING,
         "Entries in a ledger directory were found corrupt on at least three occasions in the last 30 days, "

@@ -198,9 +198,9 @@ class DiskLoad:
 
 @dataclass(frozen=True, slots=True)
 class Bottleneck:
-    """A resource that limits a bookie's adds: flush, journal, gc_throttle or connection_memory.
+    """A resource that limits a bookie: flush, journal, gc_throttle, connection_memory, cpu_limit or reads.
 
-    `saturated` means that the disk of the directory `path` is too slow for them.
+    `saturated` means that the disk of the directory `path` is too slow for its adds.
     """
 
     resource: str
@@ -320,7 +320,7 @@ class BookieStatistics:
         recovery_adds_per_second: the adds of re-replication and ledger recovery. If it is known, the rates in
             `add` exclude them.
         fallback_reason: why the bookie runs without the C extension; empty if it uses it.
-        bottlenecks: what limits its adds; always empty for Apache bookies and earlier releases.
+        bottlenecks: what limits its requests; always empty for Apache bookies and earlier releases.
         queued_reads: the reads that wait for a disk.
     """
 

@@ -6,7 +6,7 @@ for a disk. Two rules prevent a cascade of read-only bookies:
 - A journal is *stuck* only if it syncs nothing at all while records wait. An overloaded one makes progress,
   however long its queue is. `directories.slot` applies the same rule to ledger directories. Latencies are
   only reported; `monitoring.disk_health` compares them.
-- Time is counted in samples, which exclude a pause of the process or its machine.
+- Time is counted in samples, which exclude a pause of the process or its machine, and throttled time.
 
 Source: none. Upstream stays writable.
 """
@@ -17,6 +17,7 @@ from weakref import WeakKeyDictionary
 
 from bkctl.config.bookie import BookieSettings
 from bkctl.runtime import running_time
+from bkctl.runtime.cpu_limit import CpuLimit, UnthrottledTicks
 from bkctl.server.directories.directory_set import DirectorySet
 from bkctl.server.disk_monitor import DirectoryRole
 from bkctl.server.mode import BookieMode
@@ -35,7 +36,9 @@ _SYNC_BYTES = 1 << 20  # a larger sync counts as several
 class SyncLatency:
     """The typical duration of a disk's syncs: the median over the last seconds in which it completed any."""
 
-    def __init__(self) -> None:
+    def __init__(self, cpu: CpuLimit) -> None:
+        self._cpu = cpu
+        self._throttled_s = cpu.throttled_s()
         self._samples: deque[tuple[int, float]] = deque(maxlen=_LATENCY_SAMPLES_MAX)  # time, mean in ms
         self._totals = 0, 0, 0
 
@@ -48,9 +51,14 @@ class SyncLatency:
     def sample(self, now_s: int, syncs: int, busy_ns: int, size_bytes: int = 0) -> None:
         """Record the totals. A large sync counts as several, so that a busy disk does not seem slow."""
         old_syncs, old_ns, old_bytes = self._totals
+        before_s, self._throttled_s = self._throttled_s, self._cpu.throttled_s()
         if syncs > old_syncs:
             count = max(syncs - old_syncs, (size_bytes - old_bytes) / _SYNC_BYTES)
-            self._samples.append((now_s, (busy_ns - old_ns) / count / 1e6))
+            throttled_ns = (self._throttled_s - before_s) * 1e9
+            disk_ns = busy_ns - old_ns - throttled_ns
+            # The throttled time is only an upper bound, so a sample that it dominates is unreliable.
+            if disk_ns >= throttled_ns:
+                self._samples.append((now_s, disk_ns / count / 1e6))
             self._totals = syncs, busy_ns, size_bytes
         while self._samples and now_s - self._samples[0][0] > _LATENCY_EXPIRY_S:
             self._samples.popleft()
@@ -59,12 +67,12 @@ class SyncLatency:
 class JournalProgress:
     """The progress of one journal. `unsynced_age_s` is the age of its oldest unsynced record, or 0."""
 
-    def __init__(self, journal: Journal, timeout_s: int) -> None:
+    def __init__(self, journal: Journal, timeout_s: int, cpu: CpuLimit) -> None:
         self._journal = journal
         self._timeout_s = timeout_s
         self._backlog: deque[tuple[int, int]] = deque()  # a value of `appended`, and when it was first seen
         self._synced = self._progress_s = 0
-        self.latency = SyncLatency()
+        self.latency = SyncLatency(cpu)
         self.unsynced_age_s = 0
         self.stuck = False
 
@@ -95,7 +103,10 @@ class DiskWatchdog:
         journals: Sequence[Journal],
         directories: DirectorySet,
         mode: BookieMode,
+        cpu: CpuLimit,
     ) -> None:
+        self._cpu = cpu
+        self._ticks = UnthrottledTicks(cpu, _SAMPLE_S)
         self._settings = settings
         self._slots = directories.slots
         self._storage = directories.disks.storage
@@ -105,7 +116,7 @@ class DiskWatchdog:
         # A replaced disk has a new storage object, and therefore inherits no samples.
         self._ledgers = WeakKeyDictionary[DirectoryStorage, SyncLatency]()
         self.journals = {
-            path: JournalProgress(journal, settings.journal_timeout_s)
+            path: JournalProgress(journal, settings.journal_timeout_s, cpu)
             for path, journal in zip(settings.journal_directories, journals, strict=True)
         }
 
@@ -123,8 +134,10 @@ class DiskWatchdog:
         """Sample until cancelled, and keep the bookie read-only while a disk is stuck."""
         while True:
             await running_time.tick(_SAMPLE_S)
-            self._now_s += _SAMPLE_S
             on_sample()
+            if not self._ticks.counts():
+                continue
+            self._now_s += _SAMPLE_S
             self._sample_ledger_directories()
             for path, journal in self.journals.items():
                 journal.sample(self._now_s)
@@ -152,5 +165,7 @@ class DiskWatchdog:
     def _sample_ledger_directories(self) -> None:
         for directory in self._storage.directories:
             if not directory.offline:
-                latency, syncs = self._ledgers.setdefault(directory, SyncLatency()), directory.log_syncs
+                if directory not in self._ledgers:
+                    self._ledgers[directory] = SyncLatency(self._cpu)
+                latency, syncs = self._ledgers[directory], directory.log_syncs
                 latency.sample(self._now_s, syncs.count, syncs.sum_ns, directory.synced_bytes)

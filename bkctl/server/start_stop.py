@@ -240,11 +240,10 @@ class BookieServer:
 
         registration = RegistrationManager(store.tree, store.root, on_failure=tasks.fail)
         self.mode = BookieMode(settings, policy, self.bookie, StatePublisher(registration))
-        self.saturation = SaturationMonitor(
-            settings, storage, self.journals, self.bookie.backpressure.waits, self.listener.memory
-        )
-        self.watchdog = DiskWatchdog(settings, self.journals, directories, self.mode)
-        self.isolation = FailureIsolation(settings, directories, tasks.spawn, self.bookie.resume_writers)
+        cpu = context.environment.cpu_limit()
+        self.saturation = SaturationMonitor(settings, self.bookie, self.journals, self.listener, cpu)
+        self.watchdog = DiskWatchdog(settings, self.journals, directories, self.mode, cpu)
+        self.isolation = FailureIsolation(settings, directories, tasks.spawn, self.bookie.resume_writers, cpu)
         self.checkpointer = Checkpointer(
             storage,
             self.journals,

@@ -86,6 +86,8 @@ def note_text(frame: Frame, bookie: Bookie) -> Text:
         Text("; ".join(statistics.readonly_reasons), palette.warning),
         Text("saturated disk" if "DISK_SATURATED" in codes else "", palette.warning),
         Text("adds throttled" if "ADDS_THROTTLED" in codes else "", palette.warning),
+        Text("CPU throttled" if "CPU_THROTTLED" in codes else "", palette.warning),
+        Text("reads queue" if "READS_QUEUED" in codes else "", palette.warning),
         Text("slow disk" if "DISK_SLOW" in codes else "", palette.warning),
         Text("unreliable disk" if "DISK_UNRELIABLE" in codes else "", palette.warning),
         Text(f"restoring {count_of(restoring, 'directory')}" if restoring else "", palette.warning),

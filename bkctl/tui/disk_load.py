@@ -1,4 +1,4 @@
-"""Describes what occupies a disk, and what a bookie's adds are waiting for."""
+"""Describes what occupies a disk, and what a bookie's requests are waiting for."""
 
 from collections.abc import Mapping
 

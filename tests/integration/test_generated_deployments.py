@@ -114,6 +114,18 @@ CASES: list[tuple[str, dict[str, str], str, dict[str, str]]] = [
         {"job": "bookkeeper", "resource": "gc_throttle"},
     ),
     (
+        "BookieCpuThrottled",
+        {f'bkctl_add_bottleneck{{resource="cpu_limit",{BOOKIE}}}': "1x60"},
+        "6m",
+        {"job": "bookkeeper", "resource": "cpu_limit"},
+    ),
+    (
+        "BookieReadsQueue",
+        {f"bkctl_queued_read_age_seconds{{{BOOKIE}}}": "3x60"},
+        "15m",
+        {"job": "bookkeeper"},
+    ),
+    (
         "BookieAddsWait",  # a saturated disk has its own alert
         {f'bkctl_add_bottleneck{{resource="flush",path="/{n}",{BOOKIE}}}': "1x60" for n in (0, 1)}
         | {f'bkctl_directory_saturated{{kind="ledger",path="/{n}",{BOOKIE}}}': f"{n}x60" for n in (0, 1)},
@@ -220,7 +232,7 @@ def test_alerts_are_raised_when_they_should_and_only_then(made: Path) -> None:
     document = {"rule_files": ["plain.yml"], "evaluation_interval": "1m", "tests": tests}
     (made / "cases.yml").write_text(yaml.safe_dump(document))
     assert "SUCCESS" in judged("promtool", "test", "rules", "cases.yml", cwd=made)
-    assert "34 rules found" in judged("promtool", "check", "rules", "bookkeeper.rules.yml", cwd=made)
+    assert "36 rules found" in judged("promtool", "check", "rules", "bookkeeper.rules.yml", cwd=made)
 
 
 def played(series: dict[str, str], raised: dict[str, list[Any]], after: str) -> dict[str, Any]:

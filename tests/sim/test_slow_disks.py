@@ -19,6 +19,7 @@ from tests.sim.operator.simulation import simulated_surroundings
 from tests.sim.storage_node import SteppedJournal
 from tests.sim.world import S, World
 from tests.support.bookie_health import problems_of, reported_by
+from tests.support.cpu_quota import SteadyThrottle
 from tests.support.packing import pack_entries
 
 pytestmark = [pytest.mark.slow, pytest.mark.fault("F68")]
@@ -53,6 +54,9 @@ class _Journal(SteppedJournal):
 
 class _Environment(SimEnvironment):
     journal_class = _Journal
+
+    def cpu_limit(self):
+        return SteadyThrottle()
 
 
 class _SlowBookie(SimBookie):
@@ -190,6 +194,26 @@ def test_a_persistently_slow_journal_is_named_until_its_samples_expire(cluster):
     assert len(cluster.writable()) == 4
     cluster.run(310, load=False)
     assert cluster.reported("DISK_SLOW") == {}
+
+
+@pytest.mark.parametrize(("share", "sync_ms"), [(0.1, 200), (0.29, None)])
+def test_throttled_time_is_no_part_of_a_sync_s_latency(cluster, share, sync_ms):
+    cluster.servers[2].saturation.cpu.share = share
+    cluster.journals[2].sync_s = lambda: 0.3
+    cluster.run(20)
+    (progress,) = cluster.servers[2].watchdog.journals.values()
+    assert progress.latency.median_ms == pytest.approx(sync_ms, abs=1)
+    assert list(cluster.reported("DISK_SLOW")) == ["b2"] * bool(sync_ms)
+
+
+def test_throttled_time_postpones_the_verdict_on_a_hung_journal(cluster):
+    cluster.servers[1].saturation.cpu.share = 0.5
+    cluster.journals[1].hung = True
+    cluster.run(58)
+    assert list(cluster.reported("CPU_THROTTLED")) == ["b1"]
+    assert cluster.reported("JOURNAL_SLOW") == cluster.reported("JOURNAL_STUCK") == {}
+    cluster.run(6)
+    assert cluster.writable() == ["b0", "b2", "b3"]
 
 
 def test_a_slow_ledger_disk_is_named(cluster):

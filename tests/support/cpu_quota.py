@@ -1,5 +1,8 @@
-"""A container's CPU quota for any program, in a new cgroup."""
+"""A container's CPU quota for any program, in a new cgroup, and its counters in virtual time."""
 
+import time
+
+from bkctl.runtime.cpu_limit import CpuLimit
 from tests.support.cgroups import ChildGroup
 
 _PERIOD_US = 100_000  # the default of Linux and of Kubernetes
@@ -25,3 +28,23 @@ class CpuQuota(ChildGroup):
         """The number of periods in which the processes have exhausted the quota."""
         lines = (self.directory / "cpu.stat").read_text().splitlines()
         return int(dict(map(str.split, lines))["nr_throttled"])
+
+
+class SteadyThrottle(CpuLimit):
+    """Reports half a CPU, and `share` of the elapsed time as throttled. It delays nothing."""
+
+    def __init__(self, share: float = 0.0) -> None:
+        super().__init__()
+        self.share = share
+        self._total_s = 0.0
+        self._read_s: float | None = None
+
+    def cpus(self) -> float:
+        return 0.5
+
+    def throttled_s(self) -> float:
+        now_s = time.monotonic()
+        if self._read_s is not None:
+            self._total_s += self.share * (now_s - self._read_s)
+        self._read_s = now_s
+        return self._total_s

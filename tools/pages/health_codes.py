@@ -56,6 +56,8 @@ SECTIONS = {
             "ADDS_THROTTLED",
             "ADDS_WAITING",
         ],
+        "[Reads are slow](troubleshooting.md#reads-are-slow)": ["READS_QUEUED"],
+        "[CPU limits](sizing.md#cpu-limits)": ["CPU_THROTTLED"],
         "[Disks that keep needing repairs](disks.md#disks-that-keep-needing-repairs)": ["DISK_UNRELIABLE"],
     },
     "Corrupt and missing data": {

@@ -1,4 +1,4 @@
-"""Metrics for what a bookie's adds wait for, what occupies its disks, and how it uses its memory."""
+"""Metrics for what a bookie's requests wait for, what occupies its disks, and how it uses its memory."""
 
 import math
 
@@ -10,8 +10,12 @@ from bkctl.server.saturation.rule import Resource, Verdict, find_limits
 
 
 def write_saturation(out: MetricsText, server: RunningBookie) -> None:
+    out.gauge("bkctl_cpu_limit_cores", server.saturation.cpu.cpus() or math.nan)
     limits = find_limits(server.saturation.windows)
     for (resource, path), window in server.saturation.windows.items():
+        if resource is Resource.READS:
+            out.gauge("bkctl_queued_read_age_seconds", server.saturation.read_age_s(path), {"path": path})
+            continue
         labels = {"resource": resource, "path": path}
         out.counter("bkctl_add_wait_seconds", window.latest.waited_s, labels)
         out.gauge("bkctl_add_bottleneck", (resource, path) in limits, labels)

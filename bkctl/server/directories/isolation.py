@@ -8,6 +8,7 @@ from itertools import count
 from bkctl.config.bookie import BookieSettings
 from bkctl.errors import CorruptDataError
 from bkctl.runtime import running_time
+from bkctl.runtime.cpu_limit import CpuLimit, UnthrottledTicks
 from bkctl.server.directories.directory_set import DirectorySet
 from bkctl.server.directories.probe import is_disk_failure
 from bkctl.server.directories.slot import DirectorySlot
@@ -29,7 +30,9 @@ class FailureIsolation:
         directories: DirectorySet,
         spawn: Spawn,
         resume_writers: Callable[[], None],
+        cpu: CpuLimit,
     ) -> None:
+        self._ticks = UnthrottledTicks(cpu, TICK_S)
         self._resume_writers = resume_writers
         self._timeout_s = settings.directory_timeout_s
         self._directories = directories
@@ -45,6 +48,8 @@ class FailureIsolation:
         directories = self._directories
         for ticks in count(1):
             await running_time.tick(TICK_S)
+            while not self._ticks.counts():
+                await running_time.tick(TICK_S)
             self._tick()
             is_due = ticks % self._timeout_s == 0 or any(slot.hangs for slot in directories.slots)
             if is_due and directories.has_several:

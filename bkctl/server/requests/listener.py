@@ -24,6 +24,7 @@ from bkctl.server.requests.memory_limiter import MemoryLimiter
 from bkctl.server.requests.rejection_log import RejectionLog
 from bkctl.server.requests.socket_buffers import SocketBuffers
 from bkctl.server.requests.v2 import RequestProcessor
+from bkctl.storage.directory_storage import DirectoryStorage
 
 
 class _RejectingProtocol(asyncio.Protocol):
@@ -66,6 +67,18 @@ class Listener:
     def waiting_reads(self) -> int:
         """The number of reads of all connections that are queued for a disk."""
         return self._requests.plain_reads.waiting + self._requests.reads.waiting
+
+    def oldest_reads_ns(self) -> dict[DirectoryStorage, int]:
+        """Return when each directory's oldest queued read arrived.
+
+        It omits repairs, which are held back on purpose, and reads that wait for their own peer to receive.
+        """
+        oldest: dict[DirectoryStorage, int] = {}
+        for path in self._requests.plain_reads, self._requests.reads:
+            for peer, directory, since_ns in path.waiting_since_ns():
+                if peer.reads and not peer.repairs:
+                    oldest[directory] = min(since_ns, oldest.get(directory, since_ns))
+        return oldest
 
     async def open(self, sock: socket.socket) -> None:
         """Accept connections on a bound, listening socket."""

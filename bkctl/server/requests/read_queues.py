@@ -8,8 +8,8 @@ therefore held while a disk is busy.
 import asyncio
 import errno
 import logging
-from collections import Counter
-from collections.abc import Awaitable, Callable, Coroutine
+from collections import Counter, deque
+from collections.abc import Awaitable, Callable, Coroutine, Iterator
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, TypeVar
@@ -57,9 +57,9 @@ class _Access:
 
 @dataclass(slots=True)
 class _Queued:
-    """The number of one peer's reads that wait for one directory on this path."""
+    """The arrival times of one peer's reads that wait for one directory on this path."""
 
-    count: int = 0
+    since_ns: deque[int] = field(default_factory=deque)
     shrunk: asyncio.Event = field(default_factory=asyncio.Event)
 
 
@@ -102,7 +102,11 @@ class ReadQueues:
     @property
     def waiting(self) -> int:
         """The number of reads on the general path that are queued for a disk."""
-        return sum(each.count for each in self._queued.values())
+        return sum(len(each.since_ns) for each in self._queued.values())
+
+    def waiting_since_ns(self) -> Iterator[tuple[ReadPeer, DirectoryStorage, int]]:
+        """Yield the arrival time of the oldest read of each queue, assuming that reads end in order."""
+        return ((*key, each.since_ns[0]) for key, each in self._queued.items())
 
     @property
     def blocked_peers(self) -> int:
@@ -116,7 +120,7 @@ class ReadQueues:
     def _note_queued(self, peer: ReadPeer, directory: DirectoryStorage, kind: IoClass) -> None:
         if (peer, directory) not in self._queued:
             self._queued[peer, directory] = _Queued()
-        self._queued[peer, directory].count += 1
+        self._queued[peer, directory].since_ns.append(self._bookie.statistics.now_ns())
         if kind is not IoClass.RECOVERY:
             self.backlog.add(peer, directory, _READ_BYTES)
         elif not peer.account.wait():  # the memory of long polls comes first, because it pauses no adds
@@ -126,9 +130,10 @@ class ReadQueues:
     def _note_dequeued(self, peer: ReadPeer, directory: DirectoryStorage, kind: IoClass, count: int) -> None:
         """Undo `_note_queued`. The peer's next requests may be processed before this returns."""
         queued = self._queued[peer, directory]
-        queued.count -= count
+        for _ in range(count):
+            queued.since_ns.popleft()
         queued.shrunk.set()
-        if not queued.count:
+        if not queued.since_ns:
             del self._queued[peer, directory]
         if kind is not IoClass.RECOVERY:
             self.backlog.remove(peer, directory, count * _READ_BYTES)
@@ -142,7 +147,7 @@ class ReadQueues:
     async def wait_for_capacity(self, peer: ReadPeer, directory: DirectoryStorage) -> None:
         """Wait until this path can take over a queued read: either queue it with more memory, or respond."""
         while (queued := self._queued.get((peer, directory))) and (
-            queued.count >= _HANDED_COUNT_MAX or 2 * self.backlog.held_bytes > self.backlog.bytes_max
+            len(queued.since_ns) >= _HANDED_COUNT_MAX or 2 * self.backlog.held_bytes > self.backlog.bytes_max
         ):
             queued.shrunk.clear()
             await queued.shrunk.wait()

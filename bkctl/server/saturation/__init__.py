@@ -1,1 +1,1 @@
-"""Diagnoses what a bookie's adds are waiting for."""
+"""Diagnoses what a bookie's requests are waiting for."""

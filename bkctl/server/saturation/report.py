@@ -29,7 +29,7 @@ class DiskLoad(NamedTuple):
 
 
 class Bottleneck(NamedTuple):
-    """A resource that limits the adds, with the fields of the admin service's message."""
+    """A resource that limits the bookie, with the fields of the admin service's message."""
 
     resource: Resource
     path: str
@@ -41,7 +41,7 @@ class Bottleneck(NamedTuple):
 def explain(
     resource: Resource, path: str, verdict: Verdict, recent: Totals, load: DiskLoad | None
 ) -> Bottleneck:
-    """Describe a resource that is not sufficient."""
+    """Describe a resource for which adds wait."""
     saturated = verdict is Verdict.SATURATED
     waits = f"wait {recent.share(recent.waited_s):.0%} of the time for"
     name = f"the flush of {path}" if resource is Resource.FLUSH else f"the journal in {path}"
@@ -52,15 +52,27 @@ def explain(
         text = f"requests {waits} connection memory"
         remedy = "give the bookie more memory, or keep fewer large requests in flight"
     elif saturated:
-        busy = dict(sorted(load.busy.items(), key=lambda each: -each[1])) if load else {}
+        busy = load.busy if load else {}
         symptom = waits if recent.share(recent.waited_s) >= _SHOWN_SHARE_MIN else _early_symptom(recent)
         rate = format_short_bytes(recent.per_second(recent.written_bytes))
         text = f"adds {symptom} {name}, which writes {rate}/s (disk time: {_describe_shares(busy)})"
-        remedy = _remedy([activity for activity, share in busy.items() if share >= _RIVAL_SHARE_MIN])
+        remedy = _remedy(_busiest(busy, _RIVAL_SHARE_MIN))
     else:
         text = f"adds {waits} {name}, but not for its disk's bandwidth"
         remedy = "check the CPU, the index's disk, and whether a disk has paused"
     return Bottleneck(resource, path, saturated, text, remedy)
+
+
+def explain_cpu_limit(recent: Totals, cpus: float) -> Bottleneck:
+    limit = f"its CPU limit of {cpus:.3g}" if cpus else "the CPU limit of a parent cgroup"
+    text = f"{limit} throttles it for up to {recent.share(recent.waited_s):.0%} of the time"
+    return Bottleneck(Resource.CPU, "", False, text, "raise or remove that limit, or add bookies")
+
+
+def explain_queued_reads(path: str, age_s: float, load: DiskLoad) -> Bottleneck:
+    """Describe the reads of a directory, of which the oldest has recently waited for `age_s`."""
+    text = f"reads queue for up to {age_s:,.0f} s at {path} (disk time: {_describe_shares(load.busy)})"
+    return Bottleneck(Resource.READS, path, False, text, "reduce the reads of backlogs, or use a faster disk")
 
 
 def _early_symptom(recent: Totals) -> str:
@@ -73,9 +85,12 @@ def _early_symptom(recent: Totals) -> str:
 
 
 def _describe_shares(busy: Mapping[str, float]) -> str:
-    return ", ".join(
-        f"{name.replace('_', ' ')} {share:.0%}" for name, share in busy.items() if share >= _SHOWN_SHARE_MIN
-    )
+    shown = _busiest(busy, _SHOWN_SHARE_MIN)
+    return ", ".join(f"{name.replace('_', ' ')} {busy[name]:.0%}" for name in shown) or "idle"
+
+
+def _busiest(busy: Mapping[str, float], share_min: float) -> list[str]:
+    return sorted((name for name in busy if busy[name] >= share_min), key=lambda name: -busy[name])
 
 
 def _remedy(activities: list[str]) -> str:

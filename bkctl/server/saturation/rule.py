@@ -1,10 +1,13 @@
-"""Decides whether a resource limits a bookie's adds, from samples of its counters. It performs no I/O.
+"""Decides whether a resource limits a bookie, from samples of its counters. It performs no I/O.
 
 The window consists of three periods. A verdict begins when all of them show it, so that a burst or a pause
 causes none. It ends when none of them shows it, so that a load near the limit does not make it flap.
 
 Being busy proves nothing about a disk. Readers use whatever time is left, and a journal syncs continuously at
 moderate rates. A disk is therefore *saturated* only if it is busy with the adds, and does not keep up.
+
+A sync also lasts for as long as a CPU quota throttles its thread. That time does not count, and a period in
+which the quota is itself a limit says nothing about a disk.
 """
 
 import enum
@@ -26,19 +29,21 @@ _JOURNAL_QUEUE_BYTES_MIN = 256 << 10  # a smaller queue waits for a slow sync, a
 
 
 class Resource(enum.StrEnum):
-    """What adds can wait for. The values appear in metrics and in JSON."""
+    """What requests can wait for. The values appear in metrics and in JSON."""
 
     FLUSH = "flush"
     JOURNAL = "journal"
     THROTTLE = "gc_throttle"
     MEMORY = "connection_memory"
+    CPU = "cpu_limit"
+    READS = "reads"  # of a ledger directory; the only one that does not concern adds
 
 
 class Verdict(enum.IntEnum):
-    """Whether a resource limits the adds."""
+    """Whether a resource limits the requests."""
 
     SUFFICIENT = 0
-    WAITING = 1  # adds wait for it, but not because of a disk's speed
+    WAITING = 1  # they wait for it, but not because a disk is too slow for the adds
     SATURATED = 2
 
 
@@ -46,11 +51,13 @@ class Totals(NamedTuple):
     """The cumulative counters of a resource, or their increase during a period.
 
     Attributes:
-        waited_s: The time during which at least one connection was paused for it.
+        waited_s: The time during which at least one connection was paused for it. For the CPU, it is the
+            throttled time, and for reads the time during which one had been queued for long.
         written_bytes: What its disk has stored of the adds.
         disk_s: The time that the disk took for that.
         added_bytes: What has entered a ledger directory's write cache.
         queued_byte_s: The size of a journal's queue, integrated over time.
+        throttled_s: The time for which a CPU quota may have throttled the disk's threads.
     """
 
     elapsed_s: float
@@ -59,6 +66,7 @@ class Totals(NamedTuple):
     disk_s: float = 0.0
     added_bytes: float = 0.0
     queued_byte_s: float = 0.0
+    throttled_s: float = 0.0
 
     def since(self, earlier: "Totals") -> "Totals":
         return Totals(*map(sub, self, earlier))
@@ -103,22 +111,30 @@ class Window:
 
 
 def find_limits(windows: Mapping[tuple[Resource, str], Window]) -> dict[tuple[Resource, str], Verdict]:
-    """Return the verdicts on the resources that limit the adds, beginning with saturated disks."""
+    """Return the verdicts on the resources that limit the bookie, beginning with saturated disks."""
     saturated = {key: each.verdict for key, each in windows.items() if each.verdict is Verdict.SATURATED}
     waiting = {key: each.verdict for key, each in windows.items() if each.verdict is Verdict.WAITING}
     if any(resource is Resource.JOURNAL for resource, _ in saturated):
         # A write cache is reused only after the journal has written it, so these waits are a consequence.
         waiting = {key: verdict for key, verdict in waiting.items() if key[0] is not Resource.FLUSH}
+    if (Resource.CPU, "") in waiting:  # it also delays the work of every directory
+        waiting = {key: verdict for key, verdict in waiting.items() if not key[1]}
     return {**saturated, **waiting}
 
 
 def _judge(samples: Sequence[Totals]) -> Verdict:
     period = samples[-1].since(samples[0])
     waits = period.share(period.waited_s) >= _WAITED_SHARE_MIN
-    share_min = _JOURNAL_SHARE_MIN if period.queued_byte_s else _FLUSH_SHARE_MIN
-    if period.share(period.disk_s) >= share_min and (waits or _falls_behind(period, samples)):
+    if _is_busy(period) and (waits or _falls_behind(period, samples)):
         return Verdict.SATURATED
     return Verdict.WAITING if waits else Verdict.SUFFICIENT
+
+
+def _is_busy(period: Totals) -> bool:
+    if period.share(period.throttled_s) >= _WAITED_SHARE_MIN:
+        return False
+    share_min = _JOURNAL_SHARE_MIN if period.queued_byte_s else _FLUSH_SHARE_MIN
+    return period.disk_s - period.throttled_s >= share_min * (period.elapsed_s - period.throttled_s) > 0
 
 
 def _falls_behind(period: Totals, samples: Sequence[Totals]) -> bool:

@@ -6,7 +6,7 @@ import pytest
 
 from bkctl.monitoring.health_checks import find_problems
 from bkctl.monitoring.history import History
-from bkctl.monitoring.snapshot import BookieStatistics, Directory
+from bkctl.monitoring.snapshot import BookieStatistics, Bottleneck, Directory
 from bkctl.tui.bookie_text import note_text
 from bkctl.tui.frame import Frame
 from bkctl.tui.palette import PALETTES
@@ -38,6 +38,13 @@ def cluster_of(*directories):
 def test_only_a_disk_far_above_the_median_is_slow(kind, syncs_ms, slow):
     found = cluster_of(*(Directory("/d", kind, sync_ms=each) for each in syncs_ms))
     assert [each.subject for each in found.problems if each.code == "DISK_SLOW"] == slow
+
+
+@pytest.mark.parametrize(("resource", "note"), [("cpu_limit", "CPU throttled"), ("reads", "reads queue")])
+def test_top_names_a_bottleneck(resource, note):
+    found = snapshot(bookie("b", BookieStatistics("admin", bottlenecks=(Bottleneck(resource),))))
+    found = replace(found, problems=find_problems(found))
+    assert note_text(Frame(found, History(), found.taken_ms, PALETTES[0]), found.bookies[0]).plain == note
 
 
 def test_top_marks_the_bookies():

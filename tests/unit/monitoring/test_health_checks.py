@@ -105,6 +105,8 @@ CROWDED = replace(WAITING, obstacle="no writable bookie is left")
             ONE,
         ),
         (lambda: snapshot(told(bottlenecks=(Bottleneck("gc_throttle"),))), "ADDS_THROTTLED", WARNING, ONE),
+        (lambda: snapshot(told(bottlenecks=(Bottleneck("cpu_limit"),))), "CPU_THROTTLED", WARNING, ONE),
+        (lambda: snapshot(told(bottlenecks=(Bottleneck("reads", "/l"),))), "READS_QUEUED", WARNING, ONE),
         (lambda: snapshot(told(bottlenecks=(Bottleneck("flush", "/l"),))), "ADDS_WAITING", INFO, ONE),
         (lambda: snapshot(told(gc=GcStatistics(error="disk error"))), "GC_FAILED", WARNING, ONE),
         (lambda: with_obstacle("of a later release", 0.1), "GC_BLOCKED", WARNING, ONE),

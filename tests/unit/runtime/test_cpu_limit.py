@@ -1,8 +1,10 @@
 """Finds the CPU quota and the throttled time in copies of the files that hosts and containers have."""
 
+from types import SimpleNamespace
+
 import pytest
 
-from bkctl.runtime.cpu_limit import find_cpu_limit
+from bkctl.runtime.cpu_limit import UnthrottledTicks, find_cpu_limit
 from tests.unit.runtime.proc_files import V1, V2, write_proc
 
 
@@ -51,6 +53,21 @@ def test_a_quota_that_is_set_later_is_seen(tmp_path):
     limit = find_cpu_limit(7, tmp_path)
     write_proc(tmp_path, "0::/", "/", V2, v2(".", 50_000, 2))
     assert (limit.cpus(), limit.throttled_s()) == (0.5, 2)
+
+
+def test_a_failed_read_does_not_lower_the_throttled_time(tmp_path):
+    write_proc(tmp_path, "0::/", "/", V2, v2(".", 50_000, 2))
+    limit = find_cpu_limit(7, tmp_path)
+    assert limit.throttled_s() == 2
+    (tmp_path / "the groups/cpu.stat").unlink()
+    assert limit.throttled_s() == 2
+
+
+@pytest.mark.parametrize(("share", "counted"), [(0, 40), (0.125, 35), (0.5, 20), (1, 10), (8, 10)])
+def test_throttled_ticks_do_not_count_but_a_timeout_still_expires(share, counted):
+    totals_s = (100 + 2 * share * tick for tick in range(41))
+    ticks = UnthrottledTicks(SimpleNamespace(throttled_s=lambda: next(totals_s)), 2)
+    assert sum(ticks.counts() for _ in range(40)) == counted
 
 
 def test_a_system_without_proc_has_no_limit(tmp_path):

@@ -9,6 +9,7 @@ import pytest
 from bkctl.client.transport.handshake import NO_CREDENTIALS
 from bkctl.client.transport.pool import BookiePool
 from bkctl.operations.bookies.stop_check import _find_unresponsive
+from bkctl.runtime.cpu_limit import CpuLimit
 from bkctl.server.disk_watchdog import JournalProgress, SyncLatency
 from bkctl.storage.fs import NativeFs, OsFs
 from bkctl.storage.journal.settings import JournalSettings
@@ -37,7 +38,7 @@ def test_every_kind_of_append_is_eventually_counted_as_synced(tmp_path, fs, sync
 
 def test_a_journal_that_waits_for_space_is_not_stuck():
     journal = SimpleNamespace(appended=1, synced=0, waits_for_space=True, statistics=JournalStatistics())
-    progress = JournalProgress(journal, 15)
+    progress = JournalProgress(journal, 15, CpuLimit())
     for now_s in range(100):
         journal.waits_for_space = now_s < 90
         progress.sample(now_s)
@@ -45,7 +46,7 @@ def test_a_journal_that_waits_for_space_is_not_stuck():
 
 
 def test_large_syncs_are_measured_per_mib():
-    latency = SyncLatency()
+    latency = SyncLatency(CpuLimit())
     for n in range(1, 10):
         latency.sample(n, n, n * 80_000_000, n * 16 << 20)
     assert latency.median_ms == 5

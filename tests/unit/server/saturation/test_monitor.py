@@ -2,6 +2,7 @@
 
 import asyncio
 import math
+import random
 from unittest.mock import Mock
 
 import pytest
@@ -13,7 +14,10 @@ from bkctl.monitoring.snapshot import BookieStatistics
 from bkctl.monitoring.sources.rpc import statistics_of
 from bkctl.server.saturation.rule import Resource
 from tests.support.bookie_health import problems_of, reported_by
-from tests.support.embedded_bookie import Wire, add, running_bookie
+from tests.support.cpu_quota import SteadyThrottle
+from tests.support.embedded_bookie import Wire, add, read, running_bookie
+from tests.support.simulated_machine import SimulatedEnvironment
+from tests.unit.server.requests.test_read_backlog import BACKLOG, Client, slow_down
 
 pytestmark = pytest.mark.simulated
 
@@ -54,6 +58,71 @@ async def test_a_wait_is_attributed_to_its_directory(tmp_path, sync_s, code):
         statistics = reported_by(server)
         assert [round(each.load.waited_ratio, 1) for each in statistics.directories] == [0, 0, 0.5]
         assert from_document(BookieStatistics, to_document(statistics)) == statistics
+
+
+@pytest.mark.system
+async def test_a_cpu_limit_is_named_instead_of_the_disk_whose_syncs_it_prolongs(tmp_path, monkeypatch):
+    cpu = SteadyThrottle(0.75)
+    monkeypatch.setattr(SimulatedEnvironment, "cpu_limit", lambda _: cpu)
+    async with running_bookie(tmp_path) as server:
+        directory = server.storage.directories[0]
+        server.bookie.backpressure.wait_for_write_cache(Mock(), directory, 1)
+        for _ in range(26):
+            directory.log_syncs.record(950_000_000)
+            await asyncio.sleep(1)
+        problems = problems_of(server)
+        assert problems["CPU_THROTTLED"].startswith("its CPU limit of 0.5 throttles it for up to 75% of")
+        assert not problems.keys() & {"DISK_SATURATED", "ADDS_WAITING"}
+        metrics = BookieMetrics(server.view).text()
+        assert 'bkctl_add_bottleneck{resource="cpu_limit",path=""} 1' in metrics
+        assert "bkctl_cpu_limit_cores 0.5" in metrics
+        cpu.share = 0
+        await asyncio.sleep(25)
+        assert "CPU_THROTTLED" not in problems_of(server)
+
+
+@pytest.mark.system
+async def test_throttled_time_does_not_age_the_jobs_of_a_ledger_directory(tmp_path, monkeypatch):
+    monkeypatch.setattr(SimulatedEnvironment, "cpu_limit", lambda _: SteadyThrottle(0.5))
+    async with running_bookie(tmp_path) as server:
+        tick = server.directories.disks.threads.tick = Mock()
+        await asyncio.sleep(20.5)
+        assert tick.call_count == pytest.approx(10, abs=1)
+
+
+@pytest.mark.system
+@pytest.mark.parametrize(("version", "kind"), [(2, "plain"), (2, "last"), (3, "plain")])
+async def test_reads_that_keep_queueing_for_seconds_are_reported(tmp_path, version, kind):
+    async with running_bookie(tmp_path) as server:
+        disk, chance = await slow_down(server, 0.2), random.Random(0)
+        client = Client(await Wire.to(server), version)
+        for _ in range(60):  # the disk is always busy, but it keeps up
+            client.flood(chance, [kind], 3)
+            await asyncio.sleep(0.5)
+        assert "READS_QUEUED" not in problems_of(server)
+        disk.latency_s = 30
+        client.flood(chance, [kind], 100)
+        await asyncio.sleep(28)
+        assert problems_of(server)["READS_QUEUED"].startswith("reads queue for up to 2")
+        age = f'bkctl_queued_read_age_seconds{{path="{tmp_path}/ledgers"}} 2'
+        assert age in BookieMetrics(server.view).text()
+        disk.latency_s = 0
+        await client.drain()
+        await asyncio.sleep(26)
+        assert "READS_QUEUED" not in problems_of(server)
+
+
+@pytest.mark.system
+async def test_a_client_that_does_not_receive_its_responses_is_not_blamed_on_the_disk(tmp_path):
+    async with running_bookie(tmp_path) as server:
+        await slow_down(server, 0.01)
+        wire = await Wire.to(server)
+        await wire.ask(add(BACKLOG[0], 99, bytes(500_000)))
+        await server.flush()
+        wire.send(read(BACKLOG[0], 99).encode() * 200)
+        await asyncio.sleep(28)
+        assert server.listener.waiting_reads
+        assert "READS_QUEUED" not in problems_of(server)
 
 
 def test_earlier_releases_and_their_recordings_have_no_figures():

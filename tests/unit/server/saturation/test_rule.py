@@ -87,6 +87,20 @@ def test_only_a_lasting_overload_of_the_disk_is_saturation(is_journal):
         assert small.play(calm)[WINDOW_SAMPLES - 1] is Verdict.SUFFICIENT, seed
 
 
+@pytest.mark.parametrize("is_journal", [False, True])
+def test_throttled_time_never_makes_a_disk_saturated_and_a_little_hides_none(is_journal):
+    for seed in range(100):
+        rng = random.Random(seed)
+        throttled, busy = rng.uniform(0, 0.95), rng.choice([rng.uniform(0, 0.65), 1])
+        counted = min(throttled * rng.choice([1, rng.uniform(1, 4)]), 1)  # summed over CPUs
+        disk_s = throttled + busy * (1 - throttled)  # each throttle may fall into a sync
+        window = Window()
+        for n in range(WINDOW_SAMPLES + 1):
+            window.sample(Totals(n, n, n, n * disk_s, 0, n * is_journal, n * counted))
+        is_saturated = busy == 1 and counted < 0.25
+        assert window.verdict is (Verdict.SATURATED if is_saturated else Verdict.WAITING), seed
+
+
 def test_a_journal_with_slow_syncs_and_few_adds_is_not_saturated():
     window = Window()
     for second in range(60):

@@ -93,7 +93,9 @@ groups:
           summary: At this rate {{ with $labels.path }}the disk of {{ . }} of {{ end }}{{ $labels.instance }} will be full within a day.
           next: bkctl cluster df
       - alert: BookieJournalSlow
-        expr: max by (instance) (bookie_journal_JOURNAL_SYNC{quantile="0.99",success="true"}) >= 1000
+        expr: >-
+          max by (instance) (bookie_journal_JOURNAL_SYNC{quantile="0.99",success="true"}) >= 1000
+          unless on (instance) bkctl_add_bottleneck{resource="cpu_limit"} == 1
         for: 10m
         labels: {severity: warning}
         annotations:
@@ -139,9 +141,23 @@ groups:
         annotations:
           summary: Adds to {{ $labels.instance }} wait for its garbage collector. Delete ledgers, or enlarge the disk.
           next: bkctl gc status
+      - alert: BookieCpuThrottled
+        expr: bkctl_add_bottleneck{resource="cpu_limit"} == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: A CPU limit throttles {{ $labels.instance }}. Raise or remove it, or add bookies.
+          next: bkctl explain CPU_THROTTLED
+      - alert: BookieReadsQueue
+        expr: quantile_over_time(0.75, bkctl_queued_read_age_seconds[5m]) >= 2
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: Reads of {{ $labels.path }} of {{ $labels.instance }} queue for seconds.
+          next: bkctl health
       - alert: BookieAddsWait
         expr: >-
-          bkctl_add_bottleneck{resource!="gc_throttle"} == 1
+          bkctl_add_bottleneck{resource!~"gc_throttle|cpu_limit"} == 1
           unless on (job, instance, path) bkctl_directory_saturated == 1
         for: 30m
         labels: {severity: warning}
