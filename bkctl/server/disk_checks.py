@@ -16,13 +16,11 @@ from bkctl.server.capacity import DirectoryLoad, capacity_of, index_share_of
 from bkctl.server.directories.directory_set import DirectorySet
 from bkctl.server.directories.isolation import FailureIsolation
 from bkctl.server.disk_monitor import DirectoryReport, DirectoryState, newly_full
-from bkctl.server.gc.add_throttle import AddThrottle
 from bkctl.server.gc.collector import GarbageCollector
 from bkctl.server.gc.journals import JournalSpace, trim_backups
 from bkctl.server.gc.pressure import disks_by_path
 from bkctl.server.integrity.unclean_shutdown import mark_dirty
 from bkctl.server.mode import BookieMode
-from bkctl.server.tasks import Spawn
 from bkctl.storage.directory_storage import DirectoryStorage
 from bkctl.storage.journal.writer import Journal
 from bkctl.storage.pools import Cancel, run_in, start_in
@@ -45,7 +43,6 @@ class DiskChecks:
         collector: GarbageCollector,
         mode: BookieMode,
         request_checkpoint: Callable[[], None],
-        spawn: Spawn,
         fail: Callable[[BaseException], None],
     ) -> None:
         self._settings = settings
@@ -62,7 +59,7 @@ class DiskChecks:
         self._journal_space = JournalSpace(
             collector.policy, settings.journal_directories, journals, request_checkpoint
         )
-        self._throttle = AddThrottle(bookie, self._add_rate_max, spawn)
+        self._backpressure = bookie.backpressure
         self._trimming: asyncio.Future[bool] | None = None
         self._due = asyncio.Event()
         self._wanted = asyncio.Event()  # the check in progress is outdated
@@ -123,7 +120,7 @@ class DiskChecks:
         while True:
             self._mode.publish_soon()
             self._collector.update_disks(self._policy.reports)
-            self._throttle.update()
+            self._limit_adds()
             await wait_for(self._due, self._policy.next_check_s)
             await self.check()
             if not self._dirty_marked:
@@ -143,10 +140,10 @@ class DiskChecks:
         self._seen_bytes = flushed_bytes
         self.apply(reports)
 
-    def _add_rate_max(self) -> float:
-        return min(
-            self._collector.add_rate_max(),
-            self._journal_space.add_rate_max(self._collector.copied_bytes_per_s),
+    def _limit_adds(self) -> None:
+        bytes_per_s = self._collector.offered_bytes_per_s
+        self._backpressure.limit_adds(
+            min(self._collector.add_bytes_max(), self._journal_space.add_bytes_max(bytes_per_s))
         )
 
     def _adapt_journals(self, reports: Sequence[DirectoryReport]) -> list[Journal]:

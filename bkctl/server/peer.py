@@ -17,6 +17,7 @@ class Peer(Pausable, Protocol):
     """The client connection that a request came from."""
 
     closed: bool
+    identified: bool  # it has named this bookie in an identity request, which only bkctl's client sends
     version2: bool  # set permanently once the peer has sent a v2 frame
 
     def send(self, data: bytes) -> None: ...

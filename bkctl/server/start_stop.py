@@ -281,7 +281,6 @@ class BookieServer:
             collector=self.collector,
             mode=self.mode,
             request_checkpoint=checkpoint_wanted.set,
-            spawn=tasks.spawn,
             fail=tasks.fail,
         )
         self.directory_manager = DirectoryManager(

@@ -20,9 +20,9 @@ from unittest.mock import patch
 from bkctl.formats import request_v2 as v2
 from bkctl.metadata.drivers.memory import MemoryStore
 from bkctl.server import disk_watchdog, read_only
+from bkctl.server.admission.backpressure import Backpressure
 from bkctl.server.directories import isolation, labels, markers
 from bkctl.server.gc import planner
-from bkctl.server.gc.add_throttle import AddThrottle
 from bkctl.server.gc.thread import GcThread
 from bkctl.server.requests import memory_limiter
 from bkctl.server.start_stop import BookieServer
@@ -40,7 +40,7 @@ DISK_BYTES = 64 * MIB
 
 _SCALE = 16 << 10
 _COPIED_BYTES_PER_S = 100e6
-_ENTRY_BYTES = 64 << 10
+ENTRY_BYTES = 64 << 10
 _ADDED_PER_DAY = 0.5  # in disks, outside the bursts
 _BURST_FACTOR = 5  # for one hour of each day
 _TOPICS = 12
@@ -48,12 +48,12 @@ _LONG_TOPICS = 3
 _LIFE_S = {False: (2 * HOUR_S, 10 * HOUR_S), True: (3 * DAY_S, 9 * DAY_S)}  # by whether the topic is long
 _LEDGER_ENTRIES = 4, 16
 _STEP_S = 600
-_METADATA = LedgerMetadata(
+METADATA = LedgerMetadata(
     1, 1, 1, (Segment(0, ("bookie-1",)),), MetadataState.OPEN, digest_type=DigestType.CRC32C, password=b""
 )
 
 
-class _Volume(Volume):
+class LogVolume(Volume):
     """Leaves out the indexes, because their substitutes never shrink."""
 
     @property
@@ -82,8 +82,8 @@ class Outcome:
     live_shares: list[float] = field(default_factory=list)  # at the end of each day
 
 
-def _entry(ledger_id: int, entry_id: int) -> bytes:
-    payload = (b"%07d/%07d " % (ledger_id, entry_id)) * (_ENTRY_BYTES // 16)
+def entry_of(ledger_id: int, entry_id: int) -> bytes:
+    payload = (b"%07d/%07d " % (ledger_id, entry_id)) * (ENTRY_BYTES // 16)
     (packed,), _ = pack_entries(DIGESTER, ledger_id, entry_id, entry_id - 1, 0, [payload])
     return packed
 
@@ -101,8 +101,8 @@ class Retention:
         self._home, self._fs = home, fs
         self._random = random.Random(seed)
         self._nodes = MemoryStore()
-        self._volumes = [_Volume(home / f"disk-{number}", DISK_BYTES) for number in range(disks)]
-        journal = self._volumes[0] if disks == 1 else _Volume(home / "journal-disk", DISK_BYTES // 4)
+        self._volumes = [LogVolume(home / f"disk-{number}", DISK_BYTES) for number in range(disks)]
+        journal = self._volumes[0] if disks == 1 else LogVolume(home / "journal-disk", DISK_BYTES // 4)
         fs.volumes += {each.root: each for each in (*self._volumes, journal)}.values()
         self._settings = SMALL_RESERVES | {
             "journalDirectories": str(journal.root / "journal"),
@@ -137,7 +137,7 @@ class Retention:
         burst_hour, owed = self._random.randrange(24), 0.0
         for step in range(DAY_S // _STEP_S):
             factor = _BURST_FACTOR if step * _STEP_S // HOUR_S == burst_hour else 1
-            owed += factor * _ADDED_PER_DAY * len(self._volumes) * DISK_BYTES / _ENTRY_BYTES * _STEP_S / DAY_S
+            owed += factor * _ADDED_PER_DAY * len(self._volumes) * DISK_BYTES / ENTRY_BYTES * _STEP_S / DAY_S
             for _ in range(count := int(owed)):
                 await self.add()
                 await self._expire(live_share_max)
@@ -148,23 +148,23 @@ class Retention:
     async def fill(self, live_share: float) -> None:
         """Add entries to the long topics at the usual rate, until they take this share or one is rejected."""
         while max(self.live_shares()) < live_share and await self.add(_LONG_TOPICS):
-            await asyncio.sleep(DAY_S * _ENTRY_BYTES / DISK_BYTES / _ADDED_PER_DAY / len(self._volumes) / 5)
+            await asyncio.sleep(DAY_S * ENTRY_BYTES / DISK_BYTES / _ADDED_PER_DAY / len(self._volumes) / 5)
 
     async def add(self, topics: int = _TOPICS) -> bool:
         """Add one entry to one of the first `topics` of any group, and return whether it was accepted."""
         topic = self._random.randrange(topics) + _TOPICS * self._random.randrange(len(self._volumes))
         if (ledger := self._open[topic]) is None:
-            ledger_id, _ = await self._store.ledgers.create(_METADATA, None, creator_token=1)
+            ledger_id, _ = await self._store.ledgers.create(METADATA, None, creator_token=1)
             ledger = _Ledger(
                 ledger_id, self._random.randint(*_LEDGER_ENTRIES), topic % _TOPICS < _LONG_TOPICS
             )
             self._open[topic] = self._live[ledger_id] = ledger
-        response = await self._wire.ask(v2.AddRequest(0, KEY, _entry(ledger.ledger_id, ledger.entries)))
+        response = await self._wire.ask(v2.AddRequest(0, KEY, entry_of(ledger.ledger_id, ledger.entries)))
         if response.rc:
             self.outcome.rejected_adds += 1
             return False
         ledger.entries += 1
-        self.outcome.added_bytes += _ENTRY_BYTES
+        self.outcome.added_bytes += ENTRY_BYTES
         if ledger.entries == ledger.entries_max:
             self._open[topic] = None
             life_s = self._random.uniform(*_LIFE_S[ledger.is_long])
@@ -178,7 +178,7 @@ class Retention:
         entries = [0] * len(self._volumes)
         for ledger in self._live.values():
             entries[ledger.ledger_id % len(entries)] += ledger.entries
-        return [count * _ENTRY_BYTES / DISK_BYTES for count in entries]
+        return [count * ENTRY_BYTES / DISK_BYTES for count in entries]
 
     async def _expire(self, live_share_max: float) -> None:
         while self._expiries and self._expiries[0][0] <= asyncio.get_running_loop().time():
@@ -203,7 +203,7 @@ class Retention:
         for ledger in self._live.values():
             for entry_id in range(ledger.entries):
                 response = await self._wire.ask(read(ledger.ledger_id, entry_id))
-                assert response.entry == _entry(ledger.ledger_id, entry_id), (ledger, entry_id, response.rc)
+                assert response.entry == entry_of(ledger.ledger_id, entry_id), (ledger, entry_id, response.rc)
 
 
 @contextmanager
@@ -240,7 +240,7 @@ def retention(home: Path, disks: int, seed: int = 0) -> Iterator[tuple[asyncio.R
         stack.enter_context(slow_watchdogs())
         stack.enter_context(patch.object(planner, "rate_pause_s", pause_s))
         stack.enter_context(patch.object(GcThread, "advance", advance))
-        stack.enter_context(patch.object(AddThrottle, "update"))
+        stack.enter_context(patch.object(Backpressure, "limit_adds"))
         stack.enter_context(patch.object(read_only, "_BYTES_PER_S_MAX", read_only._BYTES_PER_S_MAX / _SCALE))
         fs, runner = stack.enter_context(small_disks()), stack.enter_context(simulated_machine())
         runner.get_loop()._clock._deadline_s = math.inf

@@ -18,18 +18,22 @@ _EPOCH_S = 1_800_000_000
 _BOOT_S = 100_000.0  # a real monotonic clock does not start at zero either
 _ITERATION_S = 1e-5  # so that a task that never waits cannot stop the clock
 _TEST_S_MAX = 4 * 3600
+_CPU_PERIOD_S = 0.1  # Linux's default
 
 
 class _JumpingSelector(selectors.DefaultSelector):
     """Advances its clock instead of waiting."""
 
     now_s = _BOOT_S
+    cpu_share = 1.0
     _deadline_s = _BOOT_S + _TEST_S_MAX
 
     def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
         self.now_s += _ITERATION_S
         if not (events := super().select(0)):
             self.now_s += _TEST_S_MAX if timeout is None else timeout
+        if (phase_s := self.now_s % _CPU_PERIOD_S) > self.cpu_share * _CPU_PERIOD_S:
+            self.now_s += _CPU_PERIOD_S - phase_s + _ITERATION_S
         if self.now_s > self._deadline_s:
             self._deadline_s = self.now_s + _TEST_S_MAX  # the cleanup needs the loop too
             raise AssertionError(f"the test is still waiting after {_TEST_S_MAX} s of virtual time")
@@ -78,6 +82,10 @@ class SimulatedLoop(asyncio.SelectorEventLoop):
     def block(self, seconds: float) -> None:
         """Let time pass without running any callback."""
         self._clock.now_s += seconds
+
+    def limit_cpu(self, share: float) -> None:
+        """Run callbacks only in this share of each period, as under a quota that other threads use up."""
+        self._clock.cpu_share = share
 
     def replace_clocks(self) -> AbstractContextManager[object]:
         """Return a context in which the module `time` follows this loop."""

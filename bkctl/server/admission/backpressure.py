@@ -1,13 +1,14 @@
 """Pauses the writers that a bookie has no capacity for, and resumes them in the same order.
 
-A writer waits for a write cache, for a journal queue, or for the rate limit of a disk that is filling up. The
-bookie does not read from its connection meanwhile.
+A writer waits for a write cache, for a journal queue, or for space on a disk (`space_wait`). The bookie does
+not read from its connection meanwhile.
 """
 
 import math
 from collections.abc import Callable, Sequence
 
-from bkctl.server.peer import Pausable, PausedPeers
+from bkctl.server.admission.space_wait import SpaceWait
+from bkctl.server.peer import Pausable, PausedPeers, Peer
 from bkctl.server.saturation.rule import Resource
 from bkctl.server.saturation.wait_times import WaitTimes
 from bkctl.server.statistics import BookieStatistics
@@ -44,14 +45,14 @@ class Backpressure:
         self._statistics = statistics
         self._request_checkpoint = request_checkpoint
         self._paused = PausedPeers("no capacity")
-        self._throttled = PausedPeers("throttled")  # by `limit_adds`
+        self._space_wait = SpaceWait(self.waits)
         self._callbacks: list[Callable[[], None]] = []
         self._added_bytes_max = math.inf
 
     @property
     def blocked_writers(self) -> int:
         """The number of peers that wait for capacity in a write cache, in a journal queue or on a disk."""
-        return len(self._paused.peers | self._throttled.peers)
+        return len(self._paused.peers | self._space_wait.paused.peers)
 
     def is_journal_full(self, ledger_id: int) -> bool:
         """Return whether the queue of the ledger's journal exceeds its limit."""
@@ -75,7 +76,7 @@ class Backpressure:
         if not directory.active.has_capacity(record_bytes):  # otherwise the running flush raises the limit
             self._request_checkpoint()
 
-    def note_added(self, peer: Pausable, descriptor: LedgerDescriptor) -> None:
+    def note_added(self, peer: Peer, descriptor: LedgerDescriptor) -> None:
         """Request a flush if one is due after a peer's adds, and pause the peer if it has reached a limit."""
         if descriptor.directory.is_flush_due:
             self._request_checkpoint()
@@ -85,15 +86,13 @@ class Backpressure:
             self.pause(peer)
             journal.append((), _nothing)  # the journal thread may have missed that a peer is waiting
         if self._statistics.adds.size_bytes > self._added_bytes_max:
-            self.waits.begin(Resource.THROTTLE)
-            self._throttled.pause(peer)
+            self._space_wait.pause(peer)
 
-    def limit_adds(self, added_bytes_max: float) -> None:
-        """Pause each peer after its next add while the total size of all adds exceeds this limit."""
-        self._added_bytes_max = added_bytes_max
-        if self._statistics.adds.size_bytes <= added_bytes_max:
-            self.waits.end(Resource.THROTTLE)
-            self._throttled.resume_all()
+    def limit_adds(self, size_bytes: float) -> None:
+        """Let peers wait for space once they have added this much more, until the next call."""
+        self._added_bytes_max = self._statistics.adds.size_bytes + size_bytes
+        if size_bytes > 0:
+            self._space_wait.resume()
 
     def resume_writers(self) -> None:
         """Resume the paused peers and callbacks, after a write cache rotated or a journal queue drained."""

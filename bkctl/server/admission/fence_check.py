@@ -28,7 +28,6 @@ Upstream makes no such check, and trusts the first master key that it receives.
 """
 
 import asyncio
-import math
 from collections.abc import Callable
 from dataclasses import dataclass
 
@@ -134,9 +133,6 @@ class FenceCheck:
 
     A ledger for which `waits_briefly` is false gets only half of the memory, so that it cannot block the
     others during an outage.
-
-    Attributes:
-        add_bytes: The size of the held adds.
     """
 
     def __init__(
@@ -146,15 +142,12 @@ class FenceCheck:
         held_bytes_max: int,
         waits_briefly: Callable[[LedgerId], bool] = lambda _ledger_id: True,
     ) -> None:
-        self.add_bytes = 0
-        self._add_bytes_max = math.inf
         self._waits_briefly = waits_briefly
         self._lookup = ask
         self._held_bytes_max = held_bytes_max
         self._held_bytes = 0  # including the overhead
         self._held: dict[LedgerId, list[tuple[int, Callable[[], None]]]] = {}  # (size, retry) of each add
         self._paused = PausedPeers("adds of unchecked ledgers")
-        self._throttled = PausedPeers("throttled adds of unchecked ledgers")  # by `limit_adds`
         self._watched: dict[LedgerId, asyncio.Event] = {}
         self._valid: tuple[LedgerId, AddVerdict] | None = None
 
@@ -172,11 +165,8 @@ class FenceCheck:
             self._paused.pause(peer)
             return False
         self._held_bytes += charged_bytes
-        self.add_bytes += size
-        if self.add_bytes > self._add_bytes_max:
-            self._throttled.pause(peer)
         held = self._held.setdefault(ledger_id, [])
-        held.append((size, again))
+        held.append((charged_bytes, again))
         if len(held) == 1:
             self._lookup(ledger_id, lambda verdict: self._process_held(ledger_id, verdict))
         return True
@@ -185,22 +175,11 @@ class FenceCheck:
         """Return an event that is set when the ledger's held adds are processed, or None if it has none."""
         return self._watched.setdefault(ledger_id, asyncio.Event()) if ledger_id in self._held else None
 
-    def limit_adds(self, add_bytes_max: float) -> None:
-        """Pause each peer after its next held add while `add_bytes` exceeds this limit.
-
-        Only a later call resumes these peers, so that they do not depend on the metadata store.
-        """
-        self._add_bytes_max = add_bytes_max
-        if self.add_bytes <= add_bytes_max:
-            self._throttled.resume_all()
-
     def _process_held(self, ledger_id: LedgerId, verdict: AddVerdict) -> None:
         held = self._held.pop(ledger_id)
         if (processed := self._watched.pop(ledger_id, None)) is not None:
             processed.set()  # its waiters run after this call
-        add_bytes = sum(size for size, _ in held)
-        self.add_bytes -= add_bytes
-        self._held_bytes -= add_bytes + len(held) * _HELD_OVERHEAD_BYTES
+        self._held_bytes -= sum(charged_bytes for charged_bytes, _ in held)
         self._valid = (ledger_id, verdict)
         try:
             for _, again in held:

@@ -199,9 +199,8 @@ class GarbageCollector:
         self._changed.set()
 
     @property
-    def copied_bytes_per_s(self) -> float:
-        """The rate at which the slowest directory copies entries."""
-        return min((worker.copy_rate.bytes_per_s for worker in self._online_workers), default=math.inf)
+    def offered_bytes_per_s(self) -> float:
+        return self._shared.load.offered_bytes_per_s
 
     def reclaimable(self) -> Sequence[Reclaimable]:
         """Return the garbage that each directory frees by itself. It is summed once for each disk check."""
@@ -213,8 +212,8 @@ class GarbageCollector:
             ]
         return self._reclaimable
 
-    def add_rate_max(self) -> float:
-        """Return the limit on adds, which applies only while space can be expected to return."""
+    def add_bytes_max(self) -> float:
+        """Return what adds may take until the next disk check. They wait only if space may return."""
         # The first search follows the start at once. Early searches are so frequent that many find nothing,
         # so deletions count for one regular interval.
         has_recent_deletions = now_s() - self._last_deletion_s < self.policy.interval_s
@@ -223,18 +222,16 @@ class GarbageCollector:
         )
         expects_deletions |= bool(self._removals.deleted) or self._grace.is_deleting
         expects_deletions &= not self._shared.garbage.is_paused
-        rates = (
-            planner.add_rate_max(
-                self.policy,
+        sizes = (
+            planner.add_bytes_max(
                 state.disk,
-                worker.copy_rate.bytes_per_s,
-                is_freeing=worker.is_freeing or self._grace.is_relieving,
-                unchecked_bytes=self._shared.load.unsampled_bytes,
+                state.disk.ledger_directories * self.offered_bytes_per_s / len(self._workers),
+                state.disk.ledger_directories * worker.collector.storage.unflushed_bytes,
             )
             for worker in self._online_workers
-            if (state := worker.state) and state.disk.pressure and (expects_deletions or worker.is_freeing)
+            if (state := worker.state) and (expects_deletions or worker.is_freeing)
         )
-        return min(rates, default=math.inf) * len(self._workers)
+        return min(sizes, default=math.inf)
 
     def directories_changed(self) -> None:
         """Follow directories that went offline or online. Their compaction stops, without losing data."""

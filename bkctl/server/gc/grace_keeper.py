@@ -64,11 +64,6 @@ class GraceKeeper:
         is_running = self._deletions.is_running or self._hand_offs.is_running
         return is_running and not self._shared.garbage.is_paused
 
-    @property
-    def is_relieving(self) -> bool:
-        """Whether ledgers are being chosen or deleted for a disk that needs their space."""
-        return self._reliefs.is_running
-
     def note_search(self) -> None:
         """Follow a search, which may have started periods."""
         self._relieve_at_s = now_s()

@@ -52,14 +52,14 @@ class JournalSpace:
                 self._request_checkpoint()
         return short
 
-    def add_rate_max(self, copied_bytes_per_s: float) -> float:
-        """Return the limit on adds that lets a checkpoint end before a journal has filled its disk."""
-        rates = (
-            planner.journal_rate_max(self._disks[path], copied_bytes_per_s, journal.unreleased_files)
+    def add_bytes_max(self, bytes_per_s: float) -> float:
+        """Return what adds may take until the next disk check from the journals that await a checkpoint."""
+        sizes = (
+            planner.add_bytes_max(self._disks[path], bytes_per_s / len(self._journals))
             for path, journal in self._journals.items()
-            if path in self._disks
+            if path in self._disks and journal.unreleased_files
         )
-        return min(rates, default=math.inf)
+        return min(sizes, default=math.inf)
 
 
 def trim_backups(journals: Sequence[Journal]) -> bool:

@@ -1,25 +1,27 @@
 """Observes the load of clients, to which the garbage collector adapts."""
 
-import math
-
+from bkctl.runtime.estimate import AGE_S_MAX, RateEstimate
 from bkctl.server.gc.schedule import now_s
 from bkctl.server.statistics import BookieStatistics
 
-_RATE_WINDOW_S = 60.0
-_RECENT_WINDOW_S = 3.0
+_SAMPLE_S_MIN = 0.5
+_RECENT_S = 3.0
 
 
 class ClientLoad:
     """Derives the load from the bookie's counters, on the event loop.
 
-    `added_bytes_per_s` is a moving average over about a minute, as of the last `sample`.
+    `added_bytes_per_s` is the mean of the last minute, as of the last `sample`.
     """
 
     def __init__(self, statistics: BookieStatistics) -> None:
         self._statistics = statistics
         self._sampled_bytes, self._sampled_s = 0, now_s()
-        self.added_bytes_per_s = 0.0
-        self._recent_bytes_per_s = 0.0
+        self._estimates = [
+            RateEstimate(0, samples_max=round(age_s / _SAMPLE_S_MIN), age_s_max=age_s)
+            for age_s in (AGE_S_MAX, _RECENT_S)
+        ]
+        self.added_bytes_per_s = self._recent_bytes_per_s = 0.0
 
     @property
     def sustained_bytes_per_s(self) -> float:
@@ -27,19 +29,18 @@ class ClientLoad:
         return min(self.added_bytes_per_s, self._recent_bytes_per_s)
 
     @property
+    def offered_bytes_per_s(self) -> float:
+        """The rate at which adds would arrive if they did not wait. It rises quickly, and falls slowly."""
+        return max(self.added_bytes_per_s, self._recent_bytes_per_s)
+
+    @property
     def added_bytes(self) -> int:
         return self._statistics.adds.size_bytes
 
-    @property
-    def unsampled_bytes(self) -> int:
-        """The size of the adds since the last `sample`."""
-        return self.added_bytes - self._sampled_bytes
-
     def sample(self) -> None:
-        if (elapsed_s := now_s() - self._sampled_s) > 0:
-            bytes_per_s = (self.added_bytes - self._sampled_bytes) / elapsed_s
-            weight = 1 - math.exp(-elapsed_s / _RATE_WINDOW_S)
-            self.added_bytes_per_s += weight * (bytes_per_s - self.added_bytes_per_s)
-            weight = 1 - math.exp(-elapsed_s / _RECENT_WINDOW_S)
-            self._recent_bytes_per_s += weight * (bytes_per_s - self._recent_bytes_per_s)
-            self._sampled_bytes, self._sampled_s = self.added_bytes, now_s()
+        if (elapsed_s := now_s() - self._sampled_s) < _SAMPLE_S_MIN:
+            return
+        for estimate in self._estimates:
+            estimate.note(self.added_bytes - self._sampled_bytes, elapsed_s, now_s())
+        self.added_bytes_per_s, self._recent_bytes_per_s = (each.per_s(now_s()) for each in self._estimates)
+        self._sampled_bytes, self._sampled_s = self.added_bytes, now_s()

@@ -11,7 +11,7 @@ Cheap space comes first:
 
 A compaction takes the logs with the lowest live share, because they free the most for each byte copied. It
 waits as long as the pressure allows, and while the garbage is small beside the headroom, because entries that
-are deleted meanwhile need no copy. If adds still outrun it, they are slowed down before the disk is full.
+are deleted meanwhile need no copy. If adds still outrun it, they wait briefly before the disk is full.
 
 Deleted ledgers and moved replicas first stay for their grace period; `shortage` decides when it ends early.
 
@@ -26,9 +26,9 @@ from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field
 from functools import partial
 
+from bkctl.server.admission.space_wait import WAIT_S_MAX
 from bkctl.server.gc.policy import CompactionType, GcPolicy
 from bkctl.server.gc.pressure import Disk
-from bkctl.server.gc.shortage import HORIZON_S
 from bkctl.storage.device.scheduler import STEP_BYTES_MAX
 from bkctl.storage.gc.log_usage import LogUsage
 from bkctl.storage.gc.ranking import Candidate, group_small, group_sources
@@ -55,9 +55,6 @@ _SMALL_LOG_SHARE = 1 / 16  # of a full log; less is not worth a file
 _TARGET_LOG_SHARE = 1 / 4  # replaces that for merges with useTargetEntryLogSizeForGc
 
 _MARGIN_BYTES_MIN = 1 << 20
-
-_ADD_HORIZON_S_MIN = 1.0
-_ADD_RATE_MAX = 2e9  # a higher limit would have no effect
 
 
 def _between(values: tuple[float, float], pressure: float) -> float:
@@ -365,40 +362,14 @@ def rate_pause_s(policy: GcPolicy, copied: Copied, took_s: float) -> float:
 # -- backpressure ------------------------------------------------------------------------------------
 
 
-def add_rate_max(
-    policy: GcPolicy, disk: Disk, copied_bytes_per_s: float, *, is_freeing: bool, unchecked_bytes: int = 0
-) -> float:
-    """Return the bytes per second that adds may take from a disk whose garbage is expected to be freed.
+def add_bytes_max(disk: Disk, bytes_per_s: float, unflushed_bytes: int = 0) -> float:
+    """Return how much adds may take until the next check of a disk on which space is expected to return.
 
-    `unchecked_bytes` have been added since the disk was measured.
+    They leave the space that compactions, flushes and journals need briefly, but only as much of it as they
+    would use during the longest wait. A slower load gains nothing from waiting.
     """
-    if policy.rate is not None:  # a fixed rate may never catch up
+    if disk.is_full:
         return math.inf
-    rate = _settling_rate(disk, copied_bytes_per_s, is_freeing=is_freeing)
-    # Space that is certainly free need only last until the next search, if compactions are that fast.
-    horizon_s = max(_COLLECTION_INTERVAL_S_MIN, 2 * disk.log_bytes / copied_bytes_per_s)
-    free_bytes = disk.headroom_bytes - unchecked_bytes - _MARGIN_BYTES_MIN  # a peer may exceed its limit
-    return max(rate, free_bytes / horizon_s) / disk.ledger_directories
-
-
-def journal_rate_max(disk: Disk, copied_bytes_per_s: float, unreleased_files: int) -> float:
-    """Return the bytes per second that a journal may take, of which so many ended files await a checkpoint.
-
-    One such file is normal. With more, the checkpoints lag behind, and the next one frees space.
-    """
-    return _settling_rate(disk, copied_bytes_per_s, is_freeing=True) if unreleased_files > 1 else math.inf
-
-
-def _settling_rate(disk: Disk, copied_bytes_per_s: float, *, is_freeing: bool) -> float:
-    """Return a rate in proportion to the headroom, which settles at the rate at which space returns.
-
-    Its minimum is higher unless the bookie `is_freeing` space right now, so that a disk that really fills up
-    soon becomes read-only, and its writers move on.
-    """
-    if disk.is_full or not disk.pressure:
-        return math.inf
-    two_compactions_s = 2 * disk.log_bytes / copied_bytes_per_s
-    horizon_s = min(max(_ADD_HORIZON_S_MIN, two_compactions_s), HORIZON_S)
-    least_bytes = disk.log_bytes / (8 if is_freeing else 2)
-    rate = max(disk.headroom_bytes, least_bytes) / horizon_s
-    return rate if rate < _ADD_RATE_MAX else math.inf
+    brief_bytes = max(disk.working_bytes, disk.journal_kept_bytes)
+    kept_bytes = min(brief_bytes, unflushed_bytes + bytes_per_s * WAIT_S_MAX)
+    return (disk.usable_bytes - disk.floor_bytes - kept_bytes) / 2  # a journal may store them a second time

@@ -15,7 +15,7 @@ from bkctl.server.gc.policy import GcPolicy
 from bkctl.server.gc.pressure import Disk
 from bkctl.storage.gc.log_usage import LogUsage
 
-HORIZON_S = 60.0  # the throttle looks no further, so that space returns before adds are slowed down
+HORIZON_S = 60.0  # long enough for space to return before adds must wait
 _COMPACTION_SHARE = 0.5  # of its full speed, because the pressure may still be low
 _ENTRY_BYTES = 1024  # for a rate that is set in entries
 _NEGLIGIBLE_LOG_SHARE = 1 / 64

@@ -8,7 +8,6 @@ from functools import partial
 from typing import Any, TypeVar
 
 from bkctl.errors import BkctlError
-from bkctl.server.gc.schedule import now_s
 from bkctl.storage.checkpoint import VolumeLabels
 from bkctl.storage.device.scheduler import IoClass
 from bkctl.storage.device.turns import take_turn
@@ -23,7 +22,6 @@ class GcThread:
     """Runs the calls of one `DirectoryCollector`.
 
     After `stop`, every call raises CompactionStoppedError at once, even if the thread is blocked by its disk.
-    `stepping_s` is the total duration of all steps, without their waits for a turn.
     """
 
     def __init__(self, collector: DirectoryCollector, pool: Executor, labels: VolumeLabels) -> None:
@@ -33,7 +31,6 @@ class GcThread:
         self._stopped: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._unfinished: set[Steps[Any]] = set()
         self._turn_wait: asyncio.Timeout | None = None
-        self.stepping_s = 0.0
 
     @property
     def is_stopped(self) -> bool:
@@ -88,10 +85,7 @@ class GcThread:
         async with AsyncExitStack() as turn:
             if needs_turn:
                 await self._enter_turn(turn)
-            began_s = now_s()
-            reached = await self.call(partial(_next, steps))
-            self.stepping_s += now_s() - began_s
-        return reached
+            return await self.call(partial(_next, steps))
 
     async def _enter_turn(self, turn: AsyncExitStack) -> None:
         if self._collector.stopped.is_set():

@@ -12,8 +12,7 @@ class ReadPeer(Peer, Protocol):
 
     account: ConnectionMemory
     coalescing: CoalescingState
-    identified: bool  # the client has named this bookie in an identity request
-    repairs: bool  # that request has marked the connection's reads as background work
+    repairs: bool  # an identity request has marked the connection's reads as background work
     writes: bool  # the client has sent an add or a fence
 
     @property

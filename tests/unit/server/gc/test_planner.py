@@ -81,12 +81,6 @@ EFFORTS = {
         lambda policy, usage: planner.ratio_of(policy, MAJOR, disk_of(usage)),
         [{"majorCompactionThreshold": "0.8"}],
     ),
-    "backpressure": (
-        lambda policy, usage: (
-            -planner.add_rate_max(policy, disk_of(min(usage, 0.9495)), 100e6, is_freeing=True)
-        ),
-        [{"compactionRate": "1000"}, {"compactionRateByEntries": "1000"}, {"isThrottleByBytes": "true"}],
-    ),
 }
 
 
@@ -238,12 +232,6 @@ def test_merges_leave_few_small_logs_and_copy_each_byte_only_a_few_times(seed):
             copied_bytes += size_bytes
         assert sum(each.total_bytes < disk.log_bytes / 16 for each in logs.values()) <= 12
     assert copied_bytes < 8 * sum(each.total_bytes for each in logs.values())
-
-
-def test_a_late_disk_check_ends_the_faster_rate_of_adds():
-    disk = disk_of(0.9, 2 * GIB)
-    rates = [planner.add_rate_max(DEFAULT, disk, 1e9, is_freeing=True, unchecked_bytes=n) for n in (0, GIB)]
-    assert rates == [4 * (disk.headroom_bytes - MIB), disk.headroom_bytes]
 
 
 COPY_SETTINGS = [

@@ -3,7 +3,6 @@
 import asyncio
 import time
 from contextlib import asynccontextmanager
-from functools import partial
 from unittest.mock import patch
 
 import pytest
@@ -12,6 +11,8 @@ from bkctl.formats import gc_schedule
 from bkctl.formats import request_v2 as v2
 from bkctl.server.gc.policy import CompactionType
 from bkctl.server.gc.status import GcPhase
+from bkctl.server.gc.thread import GcThread
+from bkctl.server.saturation.rule import Resource
 from tests.support.embedded_bookie import KEY, read
 from tests.support.polling import eventually_async
 from tests.support.small_disks import MIB
@@ -242,37 +243,6 @@ async def test_a_request_includes_the_newest_log(tmp_path, journal_piece_bytes_m
         await assert_all_readable(w)
 
 
-@pytest.mark.parametrize(
-    ("usage", "has_garbage", "is_slowed"), [(0.8, True, False), (0.92, False, False), (0.92, True, True)]
-)
-async def test_adds_are_slowed_down_only_while_an_almost_full_disk_is_being_freed(
-    tmp_path, usage, has_garbage, is_slowed
-):
-    async with bookie_on_small_disks(tmp_path, diskCheckInterval="100") as w:
-        with patch("bkctl.server.gc.planner.rate_pause_s", return_value=100):
-            await write(w, 40, LIVE, DEAD)
-            if has_garbage:
-                await delete(w, DEAD)
-            w.volumes[0].fill_to(usage)
-            await asyncio.sleep(30)
-            began_s = time.monotonic()
-            await write(w, 16, OTHER)
-            assert (time.monotonic() - began_s > 0.5) == is_slowed
-            assert time.monotonic() - began_s < 10, "the lowest rate is an eighth of a log per second"
-
-
-@pytest.mark.parametrize(("quiet_s", "is_slowed"), [(30, True), (700, False)])
-async def test_adds_stay_slow_between_the_deletions_of_a_retention(tmp_path, quiet_s, is_slowed):
-    async with bookie_on_small_disks(tmp_path) as w:
-        await after_deletions_on_an_almost_full_disk(w)
-        await asyncio.sleep(quiet_s)
-        await w.server.collector.collect()  # which finds nothing
-        await asyncio.sleep(1)
-        began_s = time.monotonic()
-        await write(w, 12, LIVE)
-        assert (time.monotonic() - began_s > 0.5) == is_slowed
-
-
 async def after_deletions_on_an_almost_full_disk(w):
     """Leave 2 MiB until the bookie is read-only, and no garbage."""
     await write(w, 1, DEAD)
@@ -282,34 +252,39 @@ async def after_deletions_on_an_almost_full_disk(w):
     await asyncio.sleep(1)
 
 
-async def test_the_adds_that_wait_for_the_check_of_a_new_ledger_are_slowed_down_too(tmp_path):
-    async with bookie_on_small_disks(tmp_path, **{"bkctl.checkFirstAdds": "true"}) as w:
-        await after_deletions_on_an_almost_full_disk(w)
-        await write(w, 0, LIVE)
-        check, adds = w.server.bookie.fence_check, w.server.bookie.statistics.adds
-        before = adds.size_bytes
-        with patch.object(
-            check, "_lookup", partial(asyncio.get_running_loop().call_later, 0.2, check._lookup)
-        ):
-            for entry_id in range(14):
-                w.wire.send(v2.AddRequest(0, KEY, entry_of(LIVE, entry_id)).encode())
-                await asyncio.sleep(0.001)
-            await asyncio.sleep(0.2)
-        assert 0 < adds.size_bytes - before < 7 * ENTRY_BYTES
-        assert [v2.decode_response(await w.wire.frame()).rc for _ in range(14)] == [0] * 14
+def throttled_s(w):
+    return w.server.bookie.backpressure.waits.total_s(Resource.THROTTLE)
 
 
-async def test_throttled_adds_that_wait_for_the_store_do_not_block_their_connection(tmp_path):
-    async with bookie_on_small_disks(tmp_path, **{"bkctl.checkFirstAdds": "true"}) as w:
+@pytest.mark.parametrize(("quiet_s", "waits"), [(30, True), (700, False)])
+async def test_a_burst_waits_for_space_only_while_deletions_are_expected(tmp_path, quiet_s, waits):
+    async with bookie_on_small_disks(tmp_path) as w:
         await after_deletions_on_an_almost_full_disk(w)
-        await write(w, 1, LIVE)
-        check = w.server.bookie.fence_check
-        with patch.object(check, "_lookup"):
-            for entry_id in range(6):
-                w.wire.send(v2.AddRequest(0, KEY, entry_of(OTHER, entry_id)).encode())
-            async with asyncio.timeout(5):
-                await write(w, 2, LIVE)
-        assert check.add_bytes // ENTRY_BYTES == 6
+        await asyncio.sleep(quiet_s)
+        await w.server.collector.collect()  # which finds nothing
+        await asyncio.sleep(1)
+        await write(w, 20, LIVE)
+        assert (throttled_s(w) > 0) == waits
+
+
+@pytest.mark.parametrize(("cpu_share", "pause_s"), [(0.1, 0), (1, 15)])
+async def test_adds_that_fit_do_not_wait_under_a_cpu_quota_or_after_a_pause(tmp_path, cpu_share, pause_s):
+    async with bookie_on_small_disks(tmp_path) as w:
+        loop, advance = asyncio.get_running_loop(), GcThread.advance
+
+        def paused_advance(thread, steps):
+            loop.block(pause_s if w.server.collector.status().current_log else 0)
+            return advance(thread, steps)
+
+        with patch.object(GcThread, "advance", paused_advance):
+            await write(w, 40, LIVE, DEAD)
+            await delete(w, DEAD)
+            await w.server.collector.run_now(major=True)
+        w.volumes[0].fill_to(0.86)
+        loop.limit_cpu(cpu_share)
+        await asyncio.sleep(2)
+        await write(w, 16, OTHER)
+        assert throttled_s(w) == 0
 
 
 @pytest.mark.parametrize(("usage", "kept_entries"), [(0.85, 100), (0.96, 0)])

@@ -19,7 +19,7 @@ pytestmark = pytest.mark.slow
 
 VOLUME_BYTES = 2048 * MIB
 OTHER_BYTES = 48 * MIB  # the reserve file, the index and the journal's preallocation
-ADDED_BYTES_PER_S, COPIED_BYTES_PER_S = 64 * MIB, 200 * MIB
+ADDED_BYTES_PER_S = 64 * MIB
 TICKS_PER_S, TICKS_PER_SEARCH = 16, 4
 POLICY = GcPolicy.of(BookieSettings())
 
@@ -102,8 +102,8 @@ def test_a_full_volume_keeps_its_rate_with_few_copies(live_share, copies_max):
     volume, due_bytes = Volume(seed=2), 0
     for tick in range(80 * TICKS_PER_S):
         due_bytes += ADDED_BYTES_PER_S / TICKS_PER_S
-        rate_max = planner.add_rate_max(POLICY, volume.disk, COPIED_BYTES_PER_S, is_freeing=True)
-        volume.add(min(due_bytes - volume.added_bytes, rate_max / TICKS_PER_S))
+        bytes_max = planner.add_bytes_max(volume.disk, ADDED_BYTES_PER_S)
+        volume.add(min(due_bytes - volume.added_bytes, max(0, bytes_max)))
         if tick % TICKS_PER_SEARCH == 0:
             volume.expire(live_share)
         volume.compact()

@@ -1,4 +1,4 @@
-"""The garbage collector takes turns on its device, and learns how fast it copies."""
+"""The garbage collector takes turns on its device."""
 
 import asyncio
 import time
@@ -6,11 +6,8 @@ from unittest.mock import patch
 
 import pytest
 
-from bkctl.server.gc.copy_rate import CopyRate
 from bkctl.server.gc.status import GcPhase
-from bkctl.storage.device.model import DeviceModel
 from bkctl.storage.device.scheduler import IoClass, Scheduler
-from bkctl.storage.gc.compaction import CompactionResult
 from tests.unit.server.gc.filling_world import bookie_on_small_disks, delete, write
 
 pytestmark = pytest.mark.simulated
@@ -44,14 +41,3 @@ async def test_the_pressure_raises_the_share_of_compactions(tmp_path):
             w.volumes[0].fill_to(usage)
             await asyncio.sleep(30)
             assert scheduler._reserved_share(IoClass.COMPACTION) == share
-
-
-def test_the_copy_rate_follows_the_device_and_then_the_large_compactions():
-    rate = CopyRate(model := DeviceModel())
-    model.bytes_per_s = 80
-    rate.note(CompactionResult(copied_bytes=1), 5, log_bytes=1000)
-    assert rate.bytes_per_s == 40
-    for took_s in (10, 100, 2):
-        for _ in range(15):
-            rate.note(CompactionResult(copied_bytes=500, reclaimed_bytes=1000), took_s, log_bytes=1000)
-        assert rate.bytes_per_s == pytest.approx(1000 / took_s, rel=0.01)

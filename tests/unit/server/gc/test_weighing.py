@@ -81,7 +81,7 @@ async def test_adds_stay_limited_while_the_first_deletion_is_being_flushed(tmp_p
 
         async def observed_checkpoint(*arguments):
             if collector.status().counters.deleted_ledgers:
-                rates.append(collector.add_rate_max())
+                rates.append(collector.add_bytes_max())
             await checkpoint(*arguments)
 
         await write(w, 20, 1)

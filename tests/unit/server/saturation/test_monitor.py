@@ -1,9 +1,9 @@
 """A bookie's verdicts reach the health checks and the metrics with its first statistics message."""
 
 import asyncio
-import math
 import random
-from unittest.mock import Mock
+import re
+from unittest.mock import Mock, patch
 
 import pytest
 
@@ -12,7 +12,7 @@ from bkctl.admin.v1 import admin_pb2 as pb
 from bkctl.monitoring.serialization import from_document, to_document
 from bkctl.monitoring.snapshot import BookieStatistics
 from bkctl.monitoring.sources.rpc import statistics_of
-from bkctl.server.saturation.rule import Resource
+from bkctl.server.admission.space_wait import WAIT_S_MAX
 from tests.support.bookie_health import problems_of, reported_by
 from tests.support.cpu_quota import SteadyThrottle
 from tests.support.embedded_bookie import Wire, add, read, running_bookie
@@ -26,17 +26,16 @@ pytestmark = pytest.mark.simulated
 async def test_throttled_adds_are_reported_until_the_throttle_ends(tmp_path):
     async with running_bookie(tmp_path) as server:
         wire = await Wire.to(server)
-        server.bookie.limit_adds(0)
-        await wire.ask(add(7, 0))
-        await asyncio.sleep(10)
-        assert "ADDS_THROTTLED" not in problems_of(server)
-        await asyncio.sleep(16)
-        assert problems_of(server)["ADDS_THROTTLED"].startswith("adds wait 100% of the time for the garbage")
+        await wire.identify()
+        with patch.object(server.collector, "add_bytes_max", return_value=0):
+            server.disk_checks.request()
+            for entry_id in range(12):
+                await wire.ask(add(7, entry_id))
+                await asyncio.sleep(WAIT_S_MAX + 0.2)
+        assert re.match(r"adds wait 9\d% of the time for the garbage", problems_of(server)["ADDS_THROTTLED"])
         assert 'bkctl_add_bottleneck{resource="gc_throttle",path=""} 1' in BookieMetrics(server.view).text()
-        server.bookie.limit_adds(math.inf)
-        await asyncio.sleep(25)
+        await asyncio.sleep(30)
         assert "ADDS_THROTTLED" not in problems_of(server)
-        assert server.saturation.windows[Resource.THROTTLE, ""].latest.waited_s == pytest.approx(26, abs=0.5)
 
 
 @pytest.mark.system

@@ -1,0 +1,64 @@
+"""The waits for space stay within their budget, whenever space returns and however late timers are."""
+
+import asyncio
+import random
+import time
+
+import pytest
+
+from bkctl.server.admission.space_wait import WAIT_S_MAX, SpaceWait
+from bkctl.server.saturation.rule import Resource
+from bkctl.server.saturation.wait_times import WaitTimes
+
+pytestmark = pytest.mark.simulated
+
+STEP_S = 0.05
+
+
+class Writer:
+    """Sends at `load` times the bookie's capacity. `backlog_s` is the age of its oldest add."""
+
+    def __init__(self, load, *, identified):
+        self.identified, self.is_paused, self.backlog_s = identified, False, 0.0
+        self._load = load
+
+    def pause(self, _reason):
+        self.is_paused = True
+
+    def resume(self, _reason):
+        self.is_paused = False
+
+    def run(self, elapsed_s):
+        served_s = 0 if self.is_paused else elapsed_s
+        self.backlog_s = max(0, self.backlog_s + elapsed_s - served_s / self._load)
+
+
+async def run_without_space(writers, draw, steps):
+    """Yield the total wait after each step. Space returns at random moments, but the next add uses it up."""
+    wait = SpaceWait(waits := WaitTimes(time.monotonic_ns))
+    for _ in range(steps):
+        if draw.random() < 0.05:
+            wait.resume()
+        for writer in draw.sample(writers, len(writers)):
+            if not writer.is_paused:
+                wait.pause(writer)
+        began_s = time.monotonic()
+        await asyncio.sleep(STEP_S)
+        for writer in writers:
+            writer.run(time.monotonic() - began_s)
+        yield waits.total_s(Resource.THROTTLE)
+
+
+@pytest.mark.parametrize("seed", range(4))
+async def test_a_java_writer_never_falls_behind_by_more_than_one_wait(seed):
+    draw, java = random.Random(seed), Writer(0.75, identified=False)
+    asyncio.get_running_loop().limit_cpu(draw.choice((1, 0.2)))
+    others = [Writer(1, identified=True) for _ in range(seed % 2)]
+    backlogs_s = [java.backlog_s async for _ in run_without_space([java, *others], draw, 600)]
+    assert WAIT_S_MAX - 0.5 < max(backlogs_s) < WAIT_S_MAX + 0.5
+
+
+async def test_a_writer_of_bkctl_waits_for_up_to_95_percent_of_the_time():
+    writer = Writer(1, identified=True)
+    totals_s = [total_s async for total_s in run_without_space([writer], random.Random(1), 1200)]
+    assert 0.9 * 60 < totals_s[-1] < 0.95 * 60 + WAIT_S_MAX
