@@ -1,0 +1,40 @@
+"""I35: adds wait only for space that is about to run out, never until they time out, and not afterwards."""
+
+import pytest
+
+from tests.sim.add_waits import CALM_S, Outcome, Plan, plan_of, simulate
+from tests.sim.retention import ENTRY_BYTES
+
+pytestmark = pytest.mark.system
+
+JAVA_TIMEOUT_S = 5
+SOON_S = 10
+PROMPT_S = 0.1
+SEEDS_IN_CI = 4
+
+
+def is_prompt(outcome: Outcome, since_s: float) -> bool:
+    return all(add.is_accepted and add.waited_s < PROMPT_S for add in outcome.adds if add.due_s >= since_s)
+
+
+def busiest_bytes(outcome: Outcome, now_s: float) -> int:
+    """Return the most that the bookie has accepted within `SOON_S`, during the minute before this time."""
+    times_s = [add.answered_s for add in outcome.adds if add.is_accepted and 0 <= now_s - add.answered_s < 60]
+    return ENTRY_BYTES * max((sum(0 <= end_s - s < SOON_S for s in times_s) for end_s in times_s), default=0)
+
+
+def check(plan: Plan, home) -> None:
+    outcome = simulate(plan, home / "disturbed")
+    assert max(add.waited_s for add in outcome.adds) < JAVA_TIMEOUT_S, "an add times out"
+    for second, free_bytes in {int(now_s) + 1: free for now_s, free in outcome.free_at_waits}.items():
+        assert free_bytes <= busiest_bytes(outcome, second), f"adds wait with enough space, at {second} s"
+    if not is_prompt(outcome, plan.duration_s - CALM_S):
+        undisturbed = simulate(plan, home / "undisturbed", is_disturbed=False)
+        assert not is_prompt(undisturbed, 0), "the bookie is still slow a minute after the disturbance"
+
+
+@pytest.mark.parametrize(
+    "seed", [pytest.param(seed, marks=() if seed < SEEDS_IN_CI else pytest.mark.long) for seed in range(40)]
+)
+def test_adds_wait_only_briefly_for_space_that_is_about_to_run_out(tmp_path, seed):
+    check(plan_of(seed), tmp_path)
