@@ -8,6 +8,7 @@ from functools import partial
 import pytest
 
 from bkctl import native
+from bkctl.admin.metrics.bookie import BookieMetrics
 from bkctl.client.transport.pool import BookiePool
 from bkctl.formats import request_v2 as v2
 from bkctl.formats import request_v3 as v3
@@ -19,6 +20,7 @@ from bkctl.server import assembly
 from bkctl.server.requests.read_backlog import STALL_S
 from bkctl.server.requests.reads import ReadProcessor
 from bkctl.storage.device.scheduler import IoClass
+from tests.support.bookie_health import problems_of
 from tests.support.embedded_bookie import KEY, Wire, add, entry, fence, read, running_bookie
 from tests.support.sweeps import sweep
 
@@ -306,3 +308,38 @@ async def test_a_read_takes_a_turn_of_its_class(tmp_path, replication, options, 
         await pool.close()
         classes = server.storage.directories[0].io.usage().classes
         assert [kind for kind, usage in classes.items() if usage.busy_s > 0.05] == [expected]
+
+
+@pytest.mark.system
+@pytest.mark.parametrize(("version", "kind"), [(2, "plain"), (2, "last"), (3, "plain")])
+async def test_reads_that_keep_queueing_for_seconds_are_reported(tmp_path, version, kind):
+    async with running_bookie(tmp_path) as server:
+        disk, chance = await slow_down(server, 0.2), random.Random(0)
+        client = Client(await Wire.to(server), version)
+        for _ in range(60):  # the disk is always busy, but it keeps up
+            client.flood(chance, [kind], 3)
+            await asyncio.sleep(0.5)
+        assert "READS_QUEUED" not in problems_of(server)
+        disk.latency_s = 30
+        client.flood(chance, [kind], 100)
+        await asyncio.sleep(28)
+        assert problems_of(server)["READS_QUEUED"].startswith("reads queue for up to 2")
+        age = f'bkctl_queued_read_age_seconds{{path="{tmp_path}/ledgers"}} 2'
+        assert age in BookieMetrics(server.view).text()
+        disk.latency_s = 0
+        await client.drain()
+        await asyncio.sleep(26)
+        assert "READS_QUEUED" not in problems_of(server)
+
+
+@pytest.mark.system
+async def test_a_client_that_does_not_receive_its_responses_is_not_blamed_on_the_disk(tmp_path):
+    async with running_bookie(tmp_path) as server:
+        await slow_down(server, 0.01)
+        wire = await Wire.to(server)
+        await wire.ask(add(BACKLOG[0], 99, bytes(500_000)))
+        await server.flush()
+        wire.send(read(BACKLOG[0], 99).encode() * 200)
+        await asyncio.sleep(28)
+        assert server.listener.waiting_reads
+        assert "READS_QUEUED" not in problems_of(server)

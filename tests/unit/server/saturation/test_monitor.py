@@ -1,7 +1,6 @@
 """A bookie's verdicts reach the health checks and the metrics with its first statistics message."""
 
 import asyncio
-import random
 import re
 from unittest.mock import Mock, patch
 
@@ -15,9 +14,8 @@ from bkctl.monitoring.sources.rpc import statistics_of
 from bkctl.server.admission.space_wait import WAIT_S_MAX
 from tests.support.bookie_health import problems_of, reported_by
 from tests.support.cpu_quota import SteadyThrottle
-from tests.support.embedded_bookie import Wire, add, read, running_bookie
+from tests.support.embedded_bookie import Wire, add, running_bookie
 from tests.support.simulated_machine import SimulatedEnvironment
-from tests.unit.server.requests.test_read_backlog import BACKLOG, Client, slow_down
 
 pytestmark = pytest.mark.simulated
 
@@ -87,41 +85,6 @@ async def test_throttled_time_does_not_age_the_jobs_of_a_ledger_directory(tmp_pa
         tick = server.directories.disks.threads.tick = Mock()
         await asyncio.sleep(20.5)
         assert tick.call_count == pytest.approx(10, abs=1)
-
-
-@pytest.mark.system
-@pytest.mark.parametrize(("version", "kind"), [(2, "plain"), (2, "last"), (3, "plain")])
-async def test_reads_that_keep_queueing_for_seconds_are_reported(tmp_path, version, kind):
-    async with running_bookie(tmp_path) as server:
-        disk, chance = await slow_down(server, 0.2), random.Random(0)
-        client = Client(await Wire.to(server), version)
-        for _ in range(60):  # the disk is always busy, but it keeps up
-            client.flood(chance, [kind], 3)
-            await asyncio.sleep(0.5)
-        assert "READS_QUEUED" not in problems_of(server)
-        disk.latency_s = 30
-        client.flood(chance, [kind], 100)
-        await asyncio.sleep(28)
-        assert problems_of(server)["READS_QUEUED"].startswith("reads queue for up to 2")
-        age = f'bkctl_queued_read_age_seconds{{path="{tmp_path}/ledgers"}} 2'
-        assert age in BookieMetrics(server.view).text()
-        disk.latency_s = 0
-        await client.drain()
-        await asyncio.sleep(26)
-        assert "READS_QUEUED" not in problems_of(server)
-
-
-@pytest.mark.system
-async def test_a_client_that_does_not_receive_its_responses_is_not_blamed_on_the_disk(tmp_path):
-    async with running_bookie(tmp_path) as server:
-        await slow_down(server, 0.01)
-        wire = await Wire.to(server)
-        await wire.ask(add(BACKLOG[0], 99, bytes(500_000)))
-        await server.flush()
-        wire.send(read(BACKLOG[0], 99).encode() * 200)
-        await asyncio.sleep(28)
-        assert server.listener.waiting_reads
-        assert "READS_QUEUED" not in problems_of(server)
 
 
 def test_earlier_releases_and_their_recordings_have_no_figures():
