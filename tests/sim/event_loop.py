@@ -13,10 +13,11 @@ from contextlib import contextmanager, suppress
 from typing import Any
 
 from bkctl.errors import BkctlError
-from tests.sim.world import S, World
+from tests.sim.world import MS, S, World
 
 Connect = Callable[[Callable[[], Any], str], Awaitable[Any]]
 
+_CPU_PERIOD_US = 100 * MS  # Linux's default
 _ROUNDS_MAX = 100  # until every task has ended
 _ITERATIONS_MAX = 10_000  # the limit for one process at one instant
 
@@ -187,6 +188,13 @@ class SimLoop(asyncio.AbstractEventLoop):
             self._overdue.clear()
             if not self._iteration_due:
                 self._iterate()
+
+    def limit_cpu(self, share: float, duration_us: int) -> None:
+        """Run the process for only this share of each period, so that its timers are late. 0 pauses it."""
+        stopped_us = int((1 - share) * _CPU_PERIOD_US) if share else duration_us
+        for begin_us in range(0, duration_us, _CPU_PERIOD_US if share else duration_us):
+            self.world.after(begin_us, self.stop)
+            self.world.after(begin_us + stopped_us, self.unsuspend)
 
     def end(self) -> None:
         """Terminate the process. Its tasks are cancelled to avoid warnings, and have no further effect."""

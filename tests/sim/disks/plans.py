@@ -10,7 +10,7 @@ import random
 from collections.abc import Callable
 from dataclasses import astuple, dataclass, replace
 
-from tests.sim.operator.plans import Step
+from tests.sim.operator.plans import Step, with_cpu_limit
 
 ROUNDS = 20  # consecutive seeds that share a cluster
 ROT_FIELDS = ("size", "ledger", "entry", "lac", "digest", "payload", "payload", "header", "map")
@@ -464,5 +464,6 @@ def plan_of(seeds: range, profile: str | None = None) -> Plan:
     for seed in seeds:
         generator = _Generator(seed, layout)
         make = PROFILES[profile or generator.one(*names)]
-        steps += [Step("round", (str(seed),)), *generator.varied(make(generator)), Step("heal")]
+        faults = with_cpu_limit(generator.varied(make(generator)), seed, ("A.0", "A.0", "A.1"), first=1)
+        steps += [Step("round", (str(seed),)), *faults, Step("heal")]
     return Plan(layout, tuple(steps))

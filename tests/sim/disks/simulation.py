@@ -61,6 +61,7 @@ class Simulation:
         self._offline_commands: list[tuple[Process, asyncio.Future[None]]] = []
         self._collected: set[Machine] = set()  # in this round
         self._clock_error_ms = 0  # of the application
+        self._limited_until = 0  # the end of the last CPU limit
 
     def run(self) -> None:
         """Run from the first step to the last check. Raises AssertionError when an invariant is broken."""
@@ -149,6 +150,12 @@ class Simulation:
 
     def do_pause(self, delay_s: str) -> None:
         self._sleep(int(delay_s))
+
+    def do_limit_cpu(self, word: str, share: str, duration_ms: str) -> None:
+        for machine in self._serving(word):
+            machine.process.limit_cpu(float(share), int(duration_ms) * MS)
+            self.world.covered["CPU limited" if float(share) else "process paused"] += 1
+            self._limited_until = self.world.now + int(duration_ms) * MS
 
     def do_stall(self, word: str, delay_ms: str) -> None:
         """Delay the flushes of these bookies, so that their write caches grow."""
@@ -554,6 +561,8 @@ class Simulation:
         self._end_round(lost)
 
     def _disarm(self) -> None:
+        if self._limited_until > self.world.now:
+            self.world.run(self._limited_until)
         for machine in self.machines:
             machine.traps.clear()
         for volume in self.mounts.values():

@@ -73,6 +73,7 @@ def test_the_seeds_reach_every_outcome():
         *("store restored from a backup", "store restored from a snapshot", "deletion undone"),
         *("rollback within a generation", "snapshot during compaction", "snapshot during start"),
         *("adds succeed beside an offline directory", "second writer rejected", "write cache grown"),
+        *("CPU limited", "process paused"),
         *("replica restored", "corrupt replica kept", "corrupt log reclaimed", "entry read by a client"),
     }
     covered = Counter()

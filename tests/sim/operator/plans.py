@@ -5,7 +5,7 @@ adds random ones, lets steps overlap, and holds processes in the middle of their
 """
 
 import random
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 
 from tests.sim.operator.processes import BEFORE_WRITE
@@ -74,6 +74,16 @@ class Plan:
         head = f"seed {self.seed} bookies {self.bookies} lost-replies {self.lost_replies}"
         flags = f" {self.kind}" * bool(self.kind) + f" shards {self.shards}" * bool(self.shards)
         return "\n".join([head + flags, *map(str, self.steps)])
+
+
+def with_cpu_limit(steps: list[Step], seed: int, bookies: Sequence[str], first: int = 0) -> list[Step]:
+    """Insert a pause or a CPU quota of one of these bookies, for every fourth seed on average."""
+    draw = random.Random(f"{seed}/cpu")
+    if draw.random() >= 1 / 4:
+        return steps
+    words = draw.choice(bookies), draw.choice(("0", "0", "0.1", "0.5")), draw.choice(("300", "2000", "15000"))
+    position = draw.randint(first, len(steps))
+    return [*steps[:position], Step("limit_cpu", words, overlap_ms=0), *steps[position:]]
 
 
 class _Generator:

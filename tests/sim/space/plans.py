@@ -4,7 +4,7 @@ import enum
 import random
 from itertools import count
 
-from tests.sim.operator.plans import Plan, Step
+from tests.sim.operator.plans import Plan, Step, with_cpu_limit
 from tests.support.small_disks import MIB
 
 ENTRY_BYTES = 60 << 10
@@ -154,5 +154,6 @@ PROFILES = {
 def plan_of(seed: int, profile: str | None = None) -> Plan:
     """Generate the plan of a seed. Without `profile`, the seed selects one."""
     profile, generator = profile or list(PROFILES)[seed % len(PROFILES)], _Generator(seed)
-    lines = [*generator.cluster(), *PROFILES[profile](generator)]
-    return Plan(seed, 0, generator.one(0, 0, 0, 0.02), tuple(map(Step.parse, lines)), profile)
+    cluster = [*map(Step.parse, generator.cluster())]
+    moves = with_cpu_limit([*map(Step.parse, PROFILES[profile](generator))], seed, generator.bookies)
+    return Plan(seed, 0, generator.one(0, 0, 0, 0.02), (*cluster, *moves), profile)

@@ -21,7 +21,7 @@ from tests.sim.operator.simulation import Simulation
 from tests.sim.space.bookie import FiniteBookie
 from tests.sim.space.oracle import APPLICATION, LargeLedger, SpaceOracle
 from tests.sim.space.plans import Layout
-from tests.sim.world import S, World
+from tests.sim.world import MS, S, World
 from tests.support.small_disks import SmallDisks
 
 _BURST_ENTRIES = 4
@@ -74,6 +74,12 @@ class SpaceSimulation(Simulation):
         self.do_start(name)
         self._wait(self._started)
         self._await(lambda: "" if bookie.server else f"expect that {name} starts")
+
+    def do_limit_cpu(self, name: str, share: str, duration_ms: str) -> None:
+        for bookie in self._bookies(name):
+            if bookie.server is not None:
+                bookie.process.limit_cpu(float(share), int(duration_ms) * MS)
+                self.world.covered["CPU limited" if float(share) else "process paused"] += 1
 
     def do_worker(self, rate: str) -> None:
         settings = BookieSettings(

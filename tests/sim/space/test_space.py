@@ -53,6 +53,7 @@ def test_the_seeds_reach_tight_disks():
         *("repaired on the existing disks", "repair waits for new disks", "rebalance with moves"),
         *("decommission lacks space", "decommission finished", "kill during a copy"),
         *("interrupted copy continued", "parts abandoned", "part kept as the last replica"),
+        *("CPU limited", "process paused"),
     }
     covered = Counter()
     for seed in range(100):
