@@ -125,9 +125,9 @@ class LoadProcess:
         _pipe(self._process.stdin).flush()
         return self._calls
 
-    def answer(self, call: int, key: str) -> Row:
+    def answer(self, call: int, key: str, timeout_s: float = _TIMEOUT_S) -> Row:
         """Return the next response to `call` that contains `key`."""
-        deadline = time.monotonic() + _TIMEOUT_S
+        deadline = time.monotonic() + timeout_s
         while True:
             for answer in self._answers:
                 if answer["id"] == call and (key in answer or "error" in answer):

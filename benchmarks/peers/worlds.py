@@ -90,6 +90,17 @@ class DefaultJavaBookie(JavaProcess):
         }
         super().__init__(apache, directory, name, own | settings)
 
+    def fit_into(self, mib: int) -> None:
+        """Size the JVM and the caches for a container with this much memory."""
+        heap_mib, direct_mib = mib * 3 // 16, mib * 9 // 16
+        self.memory = [f"-Xms{heap_mib}m", f"-Xmx{heap_mib}m", f"-XX:MaxDirectMemorySize={direct_mib}m"]
+        self._settings |= {
+            "dbStorage_writeCacheMaxSizeMb": mib // 4,
+            "dbStorage_readAheadCacheMaxSizeMb": mib // 8,
+            "dbStorage_rocksDB_blockCacheSize": (mib << 20) // 32,
+            "readBufferSizeBytes": 4096,  # the default needs a system call for every 512 bytes
+        }
+
     def start(self, *, wait: bool = True) -> None:
         assert self.process is None, f"{self.name} runs already"
         self.write_conf()

@@ -54,7 +54,8 @@ public final class Load {
                 "read", new Reads(client)::run,
                 "tail", new Tails(client)::run,
                 "produce", new Traffic(client)::produce,
-                "consume", new Traffic(client)::consume);
+                "consume", new Traffic(client)::consume,
+                "retain", (arguments, measuring) -> Retention.run(client, arguments, measuring));
     }
 
     private static void answer(Map<String, Operation> operations, JsonNode request, PrintStream answers) {

@@ -104,15 +104,8 @@ def _bookie(product: Apache | Checkout, uri: str, home: Path, http_port: int, mi
         own = DefaultBookie(uri, home, home.name, http)
         own.program = product.program
         return own
-    settings = JAVA_SETTINGS["java-recommended"] | {
-        "dbStorage_writeCacheMaxSizeMb": mib // 4,
-        "dbStorage_readAheadCacheMaxSizeMb": mib // 8,
-        "dbStorage_rocksDB_blockCacheSize": (mib << 20) // 32,
-        "readBufferSizeBytes": 4096,  # the default needs a system call for every 512 bytes
-    }
-    other = DefaultJavaBookie(product, uri, home, home.name, settings | http)
-    heap_mib, direct_mib = mib * 3 // 16, mib * 9 // 16
-    other.memory = [f"-Xms{heap_mib}m", f"-Xmx{heap_mib}m", f"-XX:MaxDirectMemorySize={direct_mib}m"]
+    other = DefaultJavaBookie(product, uri, home, home.name, JAVA_SETTINGS["java-recommended"] | http)
+    other.fit_into(mib)
     return other
 
 
