@@ -1,7 +1,13 @@
 """I35: adds wait only for space that is about to run out, never until they time out, and not afterwards."""
 
+import math
+from unittest.mock import patch
+
 import pytest
 
+from bkctl.server.admission import space_wait
+from bkctl.server.admission.backpressure import Backpressure
+from bkctl.server.gc import planner
 from tests.sim.add_waits import CALM_S, Outcome, Plan, plan_of, simulate
 from tests.sim.retention import ENTRY_BYTES
 
@@ -38,3 +44,26 @@ def check(plan: Plan, home) -> None:
 )
 def test_adds_wait_only_briefly_for_space_that_is_about_to_run_out(tmp_path, seed):
     check(plan_of(seed), tmp_path)
+
+
+def test_a_wait_keeps_the_bookie_writable_during_the_burst_after_a_pause(tmp_path):
+    assert all(add.is_accepted for add in simulate(plan_of(8), tmp_path / "with").adds)
+    with patch.object(Backpressure, "limit_adds"):
+        assert not all(add.is_accepted for add in simulate(plan_of(8), tmp_path / "without").adds)
+
+
+def limit_under_any_pressure(disk, *_load):
+    return math.inf if disk.is_full else disk.headroom_bytes - disk.relaxed_bytes
+
+
+@pytest.mark.mutants
+@pytest.mark.parametrize(
+    ("mutant", "violation"),
+    [
+        (patch.object(space_wait, "WAIT_S_MAX", 60), "times out"),
+        (patch.object(planner, "add_bytes_max", limit_under_any_pressure), "with enough space"),
+    ],
+)
+def test_a_known_defect_is_found(tmp_path, mutant, violation):
+    with mutant, pytest.raises(AssertionError, match=violation):
+        check(plan_of(1), tmp_path)
