@@ -1,10 +1,9 @@
 """Reads the sockets of steady writers once per interval, so that their adds share one group commit.
 
 Between two intervals the adds wait in the kernel's socket buffers, and nothing wakes the bookie for them.
-`CoalescingPolicy` decides when to do this. A *mixed* connection, which also sends other requests, stays with
-the event loop. Its adds are processed on arrival, and the journal's appends are held until the interval ends.
-A connection with bulk data is treated likewise if the journal has reached its `SyncLimit`, and is otherwise
-exempt.
+`CoalescingPolicy` decides when to do this. A *mixed* connection, which also sends other requests or bulk
+data, stays with the event loop. Its adds are processed on arrival, and the journal's appends are held until
+the interval ends. That still saves syncs, which matters on a volume with a limit of IOPS.
 
 Invariants:
 
@@ -28,14 +27,11 @@ from typing import Any, Protocol
 from bkctl.config.bookie import BookieSettings
 from bkctl.server.bookie import Bookie
 from bkctl.server.requests.coalescing_policy import CoalescingPolicy
-from bkctl.server.requests.sync_limit import SyncLimit
 
 _POLLED_MAX = 256  # bounds the time for which one interval's reads block the event loop
-_MIXED_S = 5.0  # after a request that is not an add
-_LIMITS_INTERVAL_S = 0.5
+_MIXED_S = 5.0  # after bulk data, or a request that is not an add
 _INTERVAL_MS_MAX = 2  # a longer interval would save little more
 _BULK_BYTES = 64 << 10  # with this much in one interval, the size of the socket buffer may limit the writer
-_BULK_EXEMPT_S = 0.1  # short, because a steady writer also sends that much after a stall
 
 
 @dataclass(slots=True)
@@ -44,7 +40,6 @@ class CoalescingState:
 
     other_request: bool = False  # set by the request processor, and cleared by the coalescer
     mixed_until_s: float = 0.0
-    exempt_until_s: float = 0.0  # after bulk data
     polled_fd: int | None = None  # set while the coalescer reads the socket instead of the event loop
 
 
@@ -77,9 +72,6 @@ class AddCoalescer:
         self._bookie = bookie
         self._interval_s = interval_s
         self._policy = CoalescingPolicy()
-        self._sync_limits = [SyncLimit(syncs, interval_s) for syncs in bookie.journal_syncs]
-        self._limits_due_s = 0.0
-        self._is_sync_limited = False
         self._statistics = bookie.statistics
         self._interval_began_s = 0.0
         self._seen_adds = 0  # the bookie's total after the previous socket read
@@ -95,18 +87,13 @@ class AddCoalescer:
         if state.polled_fd is not None:
             return
         now_s = self._now_s()
-        if now_s >= self._limits_due_s:
-            self._limits_due_s = now_s + _LIMITS_INTERVAL_S
-            reached = [each.is_reached(now_s) for each in self._sync_limits]  # each one must take its sample
-            self._is_sync_limited = any(reached)
         if state.other_request:
             state.other_request, state.mixed_until_s = False, now_s + _MIXED_S
         mixed = now_s < state.mixed_until_s
-        if now_s < state.exempt_until_s or (mixed and not adds):
+        if mixed and not adds:
             return
         if not self._statistics.coalescing:
-            overlapping, eager = bookie.adds_overlap, mixed or self._is_sync_limited
-            if not self._policy.should_start(now_s, self._seen_adds, overlapping=overlapping, mixed=eager):
+            if not self._policy.should_start(now_s, self._seen_adds, overlapping=bookie.adds_overlap):
                 return
             self._statistics.coalescing, self._interval_began_s = True, now_s
             self._call_later(self._interval_s, self._end_interval)
@@ -187,10 +174,7 @@ class AddCoalescer:
             peer.drop()  # as a transport does, because the connection's state is unknown
             raise
         if size_bytes >= _BULK_BYTES or size_bytes == len(buffer):
-            if self._is_sync_limited:
-                peer.coalescing.mixed_until_s = self._now_s() + _MIXED_S
-            else:
-                peer.coalescing.exempt_until_s = self._now_s() + _BULK_EXEMPT_S
+            peer.coalescing.mixed_until_s = self._now_s() + _MIXED_S
             return False
         return size_bytes > 0
 

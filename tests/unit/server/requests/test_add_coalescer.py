@@ -38,8 +38,7 @@ class Coalescing:
         self._coalescer._policy, self._coalescer._interval_s = self, 3600
         self._coalescer._now_s = lambda: self.now_s
 
-    def should_start(self, *_: object, overlapping: bool, mixed: bool) -> bool:
-        self.was_eager = mixed
+    def should_start(self, *_: object, overlapping: bool) -> bool:
         return self.wanted
 
     def should_continue(self, *_: object) -> bool:
@@ -251,29 +250,19 @@ def test_all_connections_return_to_the_event_loop_when_the_policy_stops(
     runner.run(scenario())
 
 
-@pytest.mark.parametrize("is_throttled", [False, True])
-def test_a_bulk_writer_returns_to_the_event_loop_and_is_coalesced_only_on_a_throttled_journal(
-    tmp_path: Path, runner: asyncio.Runner, monkeypatch: pytest.MonkeyPatch, is_throttled: bool
+def test_a_bulk_writer_returns_to_the_event_loop_and_its_adds_still_share_commits(
+    tmp_path: Path, runner: asyncio.Runner, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("bkctl.server.requests.add_coalescer._BULK_BYTES", 1000)
 
     async def scenario() -> None:
         async with coalescing(tmp_path) as control:
             wire = await control.writer(7)
-            syncs = control.server.journals[0].statistics.sync
-            syncs.record(400_000, 1500)
-            syncs.record(30_000_000, 10 * is_throttled)
-            control.now_s += 1
-            assert (await (await Wire.to(control.server)).ask(read(7, 0))).rc == 0
             wire.send(add(7, 1, bytes(2 << 20)).encode())
             await control.end_interval()
             assert (await response(wire), control.polled) == ((1, 0), 0)
             await control.end_interval(0)
-            assert control.server.bookie.holds_appends == is_throttled
-            control.wanted = False
-            await control.end_interval(0)
-            assert (await (await Wire.to(control.server)).ask(add(8, 0))).rc == 0
-            assert control.was_eager == is_throttled
+            assert control.server.bookie.holds_appends
 
     runner.run(scenario())
 

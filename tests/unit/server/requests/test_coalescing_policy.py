@@ -22,8 +22,6 @@ def simulate(
     arrival: Callable[[float], tuple[float, int, bool]],
     interval_adds: Callable[[float], int],
     seconds: float = 60,
-    *,
-    mixed: bool = False,
 ) -> Outcome:
     """Run the policy in virtual time.
 
@@ -35,7 +33,7 @@ def simulate(
         gap_s, adds, overlapping = arrival(now_s)
         now_s += gap_s
         outcome.adds += adds
-        coalescing = policy.should_start(now_s, outcome.adds, overlapping=overlapping, mixed=mixed)
+        coalescing = policy.should_start(now_s, outcome.adds, overlapping=overlapping)
         outcome.trials += coalescing
         while coalescing and now_s < seconds:
             outcome.adds += interval_adds(now_s)
@@ -69,19 +67,14 @@ def test_a_steady_load_is_coalesced_nearly_all_the_time(per_s: int) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("mixed", [False, True])
-def test_a_light_load_is_never_delayed(mixed: bool) -> None:
+def test_a_light_load_is_never_delayed() -> None:
     load = OpenLoop(1000)
-    assert simulate(load.arrival, load.interval_adds, mixed=mixed).trials == 0
+    assert simulate(load.arrival, load.interval_adds).trials == 0
 
 
-@pytest.mark.parametrize(
-    ("mixed", "reads_per_s", "coalesced"), [(True, 1250, True), (True, 500, False), (False, 1250, False)]
-)
-def test_a_steady_load_between_reads_is_coalesced_with_fewer_arrivals(
-    mixed: bool, reads_per_s: int, coalesced: bool
-) -> None:
-    outcome = simulate(lambda _: (1 / reads_per_s, 4, True), lambda _: reads_per_s // 125, 20, mixed=mixed)
+@pytest.mark.parametrize(("reads_per_s", "coalesced"), [(1250, True), (500, False)])
+def test_adds_in_small_groups_are_coalesced_if_that_saves_syncs(reads_per_s: int, coalesced: bool) -> None:
+    outcome = simulate(lambda _: (1 / reads_per_s, 4, True), lambda _: reads_per_s // 125, 20)
     assert outcome.coalesced_s > 0.85 * 20 if coalesced else outcome.trials == 0
 
 
@@ -99,7 +92,7 @@ def test_writers_that_wait_for_responses_keep_their_throughput(writers: int, rou
 
 
 def test_a_batching_writer_does_not_lose_the_throughput_that_a_trial_tolerates() -> None:
-    """Each arrival is a TLS record of 15 adds. Delayed, they stay just below 64 KiB per interval."""
+    """Each arrival is a TLS record of 15 adds. Delayed, their rate would fall by less than a tenth."""
     outcome = simulate(lambda _: (15 / 32_000, 15, True), lambda _: 59, 10)
     assert outcome.adds > 0.99 * 10 * 32_000
 
