@@ -98,11 +98,13 @@ class ConnectionMemory:
         "_taken",
         "_transport",
         "held_bytes",
+        "overflow_count",
         "response_bytes",
     )  # fmt: skip
 
     def __init__(self, memory: MemoryLimiter, limits: ConnectionLimits, owner: AccountOwner) -> None:
         self.held_bytes = 0  # as last reported to `MemoryLimiter`
+        self.overflow_count = 0  # of the recovery requests that exceed the memory of long polls
         self.response_bytes = _RESPONSE_BYTES  # twice the size of recent responses to this peer
         self._memory = memory
         self._limits = limits
@@ -229,6 +231,22 @@ class ConnectionMemory:
     def waited(self) -> None:
         """Return the memory of a long poll that has ended."""
         self._poll(-POLL_BYTES)
+
+    def hold_recovery(self) -> None:
+        """Charge memory for a recovery's waiting request, which is never rejected, until `release_recovery`.
+
+        The memory of long polls comes first, because that of requests would pause the peer's adds.
+        """
+        if not self.wait():
+            self.overflow_count += 1
+            self.hold(POLL_BYTES)
+
+    def release_recovery(self) -> None:
+        if self.overflow_count:
+            self.overflow_count -= 1
+            self.release(POLL_BYTES)
+        else:
+            self.waited()
 
     def _poll(self, more_bytes: int) -> None:
         self._polls_bytes += more_bytes

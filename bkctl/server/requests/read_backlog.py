@@ -37,9 +37,9 @@ class _Pauses:
 
 
 class ReadBacklog:
-    """The backlogs of all connections. Without `is_slow`, it rejects nothing, and also pauses writers."""
+    """The backlogs of all connections. `is_slow` returns whether a directory has a slow disk."""
 
-    def __init__(self, bytes_max: int, is_slow: Callable[[DirectoryStorage], bool] | None = None) -> None:
+    def __init__(self, bytes_max: int, is_slow: Callable[[DirectoryStorage], bool]) -> None:
         self.bytes_max = bytes_max
         self.held_bytes = 0
         self._is_slow = is_slow
@@ -71,9 +71,6 @@ class ReadBacklog:
                 pauses.is_paused = False
                 peer.resume(pauses.reason)
 
-    def held_by(self, peer: ReadPeer, directory: DirectoryStorage) -> int:
-        return self._held.get((peer, directory), 0)
-
     def rejects(self, peer: ReadPeer, directory: DirectoryStorage) -> bool:
         """Return whether the peer's next disk read must be rejected."""
         key = peer, directory
@@ -87,10 +84,10 @@ class ReadBacklog:
 
     def _must_not_pause(self, key: _Key) -> bool:
         is_stalled = key in self._pauses and self._pauses[key].is_stalled
-        return self._is_slow is not None and (key[0].writes or is_stalled)
+        return key[0].writes or is_stalled
 
     def _check(self, key: _Key, pauses: _Pauses) -> None:
-        if self._pauses.get(key) is not pauses or self._is_slow is None:
+        if self._pauses.get(key) is not pauses:
             return
         peer, directory = key
         if pauses.served_bytes < self._held[key] and self._is_slow(directory):
@@ -106,4 +103,4 @@ class ReadBacklog:
 
     @property
     def _pause_bytes(self) -> float:
-        return self._unused_bytes * (_PAUSED_SHARE if self._is_slow else 1)
+        return self._unused_bytes * _PAUSED_SHARE

@@ -72,9 +72,7 @@ class ReadQueues:
     def __init__(self, bookie: Bookie, timeout_s: float, bytes_max: int) -> None:
         self._timeout_s = timeout_s
         self._bookie = bookie
-        self.backlog = ReadBacklog(bytes_max * 3 // 8, self._is_slow)
-        # Any error of a fencing read can make Pulsar rewind a subscription.
-        self._recovery_backlog = ReadBacklog(bytes_max // 8)
+        self.backlog = ReadBacklog(bytes_max // 2, self._is_slow)
         self._buffer_bytes_max = bytes_max // 2
         self._queued: dict[tuple[ReadPeer, DirectoryStorage], _Queued] = {}
         self._tasks: dict[asyncio.Task[Any], _Access] = {}
@@ -96,7 +94,7 @@ class ReadQueues:
         return self.of(directory).is_slow
 
     def _blocks_other_directories(self, directory: "ref[DirectoryStorage]") -> bool:
-        full = self.backlog.full | self._recovery_backlog.full
+        full = self.backlog.full | {key for key in self._queued if key[0].account.overflow_count}
         return len(self._bookie.storage.directories) > 1 and any(each is directory() for _, each in full)
 
     @property
@@ -111,10 +109,11 @@ class ReadQueues:
     @property
     def blocked_peers(self) -> int:
         """The number of peers that are paused, or whose reads are rejected, because of a full backlog."""
-        return len({peer for peer, _ in self.backlog.full | self._recovery_backlog.full})
+        return len({peer for peer, _ in self.backlog.full})
 
     def rejects(self, peer: ReadPeer, directory: DirectoryStorage, kind: IoClass = IoClass.READ) -> bool:
         """Return whether the peer's next read of this class must not wait for the directory."""
+        # Any error of a fencing read can make Pulsar rewind a subscription.
         return kind is not IoClass.RECOVERY and self.backlog.rejects(peer, directory)
 
     def _note_queued(self, peer: ReadPeer, directory: DirectoryStorage, kind: IoClass) -> None:
@@ -123,9 +122,8 @@ class ReadQueues:
         self._queued[peer, directory].since_ns.append(self._bookie.statistics.now_ns())
         if kind is not IoClass.RECOVERY:
             self.backlog.add(peer, directory, _READ_BYTES)
-        elif not peer.account.wait():  # the memory of long polls comes first, because it pauses no adds
-            self._recovery_backlog.add(peer, directory, _READ_BYTES)
-            peer.account.hold(_READ_BYTES)  # as for the denial that it may become
+        else:
+            peer.account.hold_recovery()
 
     def _note_dequeued(self, peer: ReadPeer, directory: DirectoryStorage, kind: IoClass, count: int) -> None:
         """Undo `_note_queued`. The peer's next requests may be processed before this returns."""
@@ -137,12 +135,9 @@ class ReadQueues:
             del self._queued[peer, directory]
         if kind is not IoClass.RECOVERY:
             self.backlog.remove(peer, directory, count * _READ_BYTES)
-            return
-        held_bytes = min(count * _READ_BYTES, self._recovery_backlog.held_by(peer, directory))
-        for _ in range(count - held_bytes // _READ_BYTES):
-            peer.account.waited()
-        self._recovery_backlog.remove(peer, directory, held_bytes)
-        peer.account.release(held_bytes)
+        else:
+            for _ in range(count):
+                peer.account.release_recovery()
 
     async def wait_for_capacity(self, peer: ReadPeer, directory: DirectoryStorage) -> None:
         """Wait until this path can take over a queued read: either queue it with more memory, or respond."""
