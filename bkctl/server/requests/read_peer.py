@@ -32,6 +32,9 @@ class ReadPeer(Peer, Protocol):
     def has_response_memory(self) -> bool:
         """Return whether there is memory for responses. If not, the peer is paused until there is."""
 
+    def yield_to_others(self) -> None:
+        """Pause the peer for one event loop iteration, so that other peers are served."""
+
     def discard_requests(self, kind: str, reason: str) -> None:
         """Process no further request, and close the connection soon unless the client does."""
 
