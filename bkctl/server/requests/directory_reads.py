@@ -9,12 +9,14 @@ bkctl.directoryTimeoutSeconds.
 import asyncio
 import errno
 import logging
+import math
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from typing import Any, TypeVar
 
 from bkctl.errors import CorruptDataError
+from bkctl.runtime.estimate import RateEstimate
 from bkctl.server.directories.threads import TICK_S
 from bkctl.server.requests.read_history import ReadHistory
 from bkctl.server.requests.read_lanes import Lanes
@@ -30,7 +32,7 @@ _CHECK_S = 0.5
 # After 2 s, the Java client asks another bookie anyway. Counting checks ignores a pause of the whole process.
 _OVERDUE_CHECKS = 4
 _LONG_OVERDUE_S = 4  # likewise for a call that takes seconds on a healthy disk
-_SLOW_TURN_S, _AVERAGED_TURNS = 0.025, 8
+_SLOW_TURN_S = 0.025
 _WATCH_S = 5.0  # an idle pool is no longer watched after this time, so that a closed directory can be freed
 
 _Result = TypeVar("_Result")
@@ -116,14 +118,15 @@ class DirectoryReads:
         self._loop = asyncio.get_running_loop()
         self._jobs: dict[_Job, Completion] = {}
         self._checking = self._watching = False
-        self._turn_s = 0.0  # a moving average, which also covers the index and the general path
+        self._turn_rate = RateEstimate(math.inf)  # it also covers the index and the general path
         self._oldest_checks = 0  # since the oldest job became the oldest
         self._overdue: _Job | None = None
 
     @property
     def is_slow(self) -> bool:
         """Whether reads have waited long for the disk lately, or one is waiting long now."""
-        return self.history.is_slow or self._turn_s > _SLOW_TURN_S or self._oldest_checks > 1
+        turn_s = 1 / self._turn_rate.per_s(self._loop.time())
+        return self.history.is_slow or turn_s > _SLOW_TURN_S or self._oldest_checks > 1
 
     def submit(self, kind: IoClass, then: Completion, load: Callable[..., Any], *arguments: Any) -> None:
         """Run `load` on a read thread, and call `then` in a later iteration of the event loop."""
@@ -200,7 +203,7 @@ class DirectoryReads:
         if job in self._turns:
             if job is next(iter(self._turns)):
                 self._oldest_checks = 0
-            self._turn_s += (self._io.finish(*self._turns.pop(job)) - self._turn_s) / _AVERAGED_TURNS
+            self._turn_rate.note(1, self._io.finish(*self._turns.pop(job)), self._loop.time())
         if job not in self._jobs:  # it has already failed
             return
         then = self._jobs.pop(job)

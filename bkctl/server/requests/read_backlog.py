@@ -10,10 +10,11 @@ first add may be among the unread requests, so it is treated like a writer once 
 Source: upstream rejects the reads beyond maxPendingReadRequestsPerThread.
 """
 
-import asyncio
 from collections.abc import Callable
 from dataclasses import dataclass
+from functools import partial
 
+from bkctl.runtime import running_time
 from bkctl.server.requests.read_peer import ReadPeer
 from bkctl.storage.directory_storage import DirectoryStorage
 
@@ -55,7 +56,7 @@ class ReadBacklog:
             return
         if (pauses := self._pauses.get(key)) is None:
             pauses = self._pauses[key] = _Pauses()
-            asyncio.get_running_loop().call_later(STALL_S, self._check, key, pauses)
+            running_time.Timer(STALL_S, partial(self._check, key, pauses))
         pauses.is_paused = True
         peer.pause(pauses.reason)
 
@@ -95,7 +96,7 @@ class ReadBacklog:
             peer.resume(pauses.reason)
         else:
             pauses.served_bytes = 0
-            asyncio.get_running_loop().call_later(STALL_S, self._check, key, pauses)
+            running_time.Timer(STALL_S, partial(self._check, key, pauses))
 
     @property
     def _unused_bytes(self) -> int:

@@ -343,3 +343,31 @@ async def test_a_client_that_does_not_receive_its_responses_is_not_blamed_on_the
         await asyncio.sleep(28)
         assert server.listener.waiting_reads
         assert "READS_QUEUED" not in problems_of(server)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(8))
+async def test_a_stall_of_the_process_is_not_taken_for_a_slow_disk(tmp_path, monkeypatch, seed):
+    chance, loop = random.Random(seed), asyncio.get_running_loop()
+    runs_s, stall_s, stalls = [(0.03, 3, 1), (0.02, 0.08, 40)][seed % 2]  # a pause, or a CPU quota
+    limit_reads(monkeypatch, 256 << 10)
+    async with running_bookie(tmp_path) as server:
+        await slow_down(server, 0.004)
+        client = Client(await Wire.to(server), 2)
+        client.flood(chance, [chance.choice(["plain", "last", "unlimited batch"])], 1500)
+        for _ in range(stalls):
+            await asyncio.sleep(runs_s)
+            loop.block(stall_s)
+        assert await client.drain() == {ResultCode.EOK}
+
+
+@pytest.mark.slow
+async def test_recovery_reads_beyond_the_memory_of_long_polls_pause_their_connection(tmp_path):
+    async with running_bookie(tmp_path, **{"bkctl.heldBytesMaxPerConnection": str(MIB)}) as server:
+        disk, client = await slow_down(server, 8), Client(await Wire.to(server), 2)
+        client.flood(random.Random(1), ["urgent"], 1500)
+        await asyncio.sleep(1)
+        assert MIB < server.listener.memory.held_bytes < 2.1 * MIB
+        disk.latency_s = 0
+        assert await client.drain() == {ResultCode.EOK}
+        assert server.listener.memory.held_bytes == 0
