@@ -20,17 +20,18 @@ class Writer:
 
     def __init__(self, load, *, identified):
         self.identified, self.is_paused, self.backlog_s = identified, False, 0.0
-        self._load = load
+        self._load, self._changed_s = load, time.monotonic()
 
     def pause(self, _reason):
-        self.is_paused = True
+        self._change(is_paused=True)
 
     def resume(self, _reason):
-        self.is_paused = False
+        self._change(is_paused=False)
 
-    def run(self, elapsed_s):
-        served_s = 0 if self.is_paused else elapsed_s
-        self.backlog_s = max(0, self.backlog_s + elapsed_s - served_s / self._load)
+    def _change(self, *, is_paused):
+        elapsed_s, self._changed_s = time.monotonic() - self._changed_s, time.monotonic()
+        served_s = 0 if self.is_paused else elapsed_s / self._load
+        self.backlog_s, self.is_paused = max(0, self.backlog_s + elapsed_s - served_s), is_paused
 
 
 async def run_without_space(writers, draw, steps):
@@ -42,16 +43,13 @@ async def run_without_space(writers, draw, steps):
         for writer in draw.sample(writers, len(writers)):
             if not writer.is_paused:
                 wait.pause(writer)
-        began_s = time.monotonic()
         await asyncio.sleep(STEP_S)
-        for writer in writers:
-            writer.run(time.monotonic() - began_s)
         yield waits.total_s(Resource.THROTTLE)
 
 
 @pytest.mark.parametrize("seed", range(4))
 async def test_a_java_writer_never_falls_behind_by_more_than_one_wait(seed):
-    draw, java = random.Random(seed), Writer(0.75, identified=False)
+    draw, java = random.Random(seed), Writer(0.79, identified=False)
     asyncio.get_running_loop().limit_cpu(draw.choice((1, 0.2)))
     others = [Writer(1, identified=True) for _ in range(seed % 2)]
     backlogs_s = [java.backlog_s async for _ in run_without_space([java, *others], draw, 600)]
