@@ -79,6 +79,8 @@ class Capacity:
         garbage_bytes: What it can add to `free_bytes`.
         threshold_ratio: The bookie's diskUsageThreshold.
         is_estimate: Whether the bookie has reported only its total and free bytes.
+        pool_repair_bytes: What repairs may take from each pool, including its garbage and its deleted
+            ledgers, unless deletions are paused. It is empty if no deleted ledger would free space.
     """
 
     total_bytes: int
@@ -91,11 +93,14 @@ class Capacity:
     garbage_bytes: int = 0
     threshold_ratio: float = DEFAULT_THRESHOLD_RATIO
     is_estimate: bool = False
+    pool_repair_bytes: tuple[int, ...] = ()
 
     def __post_init__(self) -> None:
         pools = range(len(self.pool_copy_bytes))
         if not self.directory_pools or any(pool not in pools for pool in self.directory_pools):
             raise CorruptDataError("the reported capacity does not give each directory a pool of space")
+        if len(self.pool_repair_bytes) not in (0, len(pools)):
+            raise CorruptDataError("the reported capacity does not give each pool its space for repairs")
         if not 0 <= self.threshold_ratio <= 1:
             raise CorruptDataError(f"the reported disk threshold {self.threshold_ratio} is not from 0 to 1")
 
@@ -113,6 +118,11 @@ class Capacity:
         """Return this capacity with its garbage counted as space for copies."""
         pools = tuple(each + self.reclaimable_pool_bytes for each in self.pool_copy_bytes)
         return replace(self, pool_copy_bytes=pools, reclaimable_copy_bytes=0)
+
+    def for_repairs(self) -> "Capacity":
+        """Return this capacity with its garbage and its deleted ledgers counted as space for copies."""
+        pools = self.pool_repair_bytes or self.after_collection().pool_copy_bytes
+        return replace(self, pool_copy_bytes=pools, reclaimable_copy_bytes=0, pool_repair_bytes=())
 
     def copy_bytes_for(self, ledger_id: int) -> int:
         """Return what a copy of this ledger may take. Its id determines its directory."""

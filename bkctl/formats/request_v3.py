@@ -239,6 +239,7 @@ def capacity_message(capacity: Capacity) -> pb.BookieCapacity:
         reclaimableCopyBytes=capacity.reclaimable_copy_bytes,
         garbageBytes=capacity.garbage_bytes,
         thresholdRatio=capacity.threshold_ratio,
+        poolRepairBytes=capacity.pool_repair_bytes,
     )
 
 
@@ -258,4 +259,5 @@ def read_capacity(response: pb.Response) -> Capacity:
         message.reclaimableCopyBytes,
         message.garbageBytes,
         message.thresholdRatio,
+        pool_repair_bytes=tuple(message.poolRepairBytes),
     )

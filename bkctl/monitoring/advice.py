@@ -11,7 +11,7 @@ from bkctl.errors import ConnectionFault
 from bkctl.formats.pause_reasons import DISK_FULL
 from bkctl.monitoring.health_codes import EXPLANATIONS
 from bkctl.monitoring.snapshot import Problem, ReplicationMarker, Severity, Snapshot
-from bkctl.monitoring.under_replication import ledgers_on, unreadable_ledgers
+from bkctl.monitoring.under_replication import are_repairs_held_by_pause, ledgers_on, unreadable_ledgers
 from bkctl.quorum.reachability import SECURITY_FAULTS
 
 _PERSISTENT_MARKER_MS = 600_000  # a younger marker is part of normal re-replication
@@ -167,6 +167,10 @@ def _blocked_replication(_problem: Problem, snapshot: Snapshot) -> str | None:
     return f"bkctl ledger diagnose {unreadable[0].ledger_id}" if unreadable else None
 
 
+def _repairs_without_space(_problem: Problem, snapshot: Snapshot) -> str | None:
+    return EXPLANATIONS["DELETIONS_PAUSED"].next_for("") if are_repairs_held_by_pause(snapshot) else None
+
+
 def _incomplete_data(problem: Problem, snapshot: Snapshot) -> str | None:
     failing = _failing_ledger(problem, snapshot)
     return None if failing is None else f"bkctl ledger diagnose {failing}"
@@ -226,6 +230,7 @@ _BY_CAUSE: dict[str, Callable[[Problem, Snapshot], str | None]] = {
     "LEDGERS_UNDERREPLICATED": _stalled_replication,
     "MARKS_NOT_MOVING": _stalled_replication,
     "REPLICATION_BLOCKED": _blocked_replication,
+    "REPAIRS_LACK_SPACE": _repairs_without_space,
     "DATA_INCOMPLETE": _incomplete_data,
     "ENTRIES_UNREPAIRED": _unrepaired_entries,
     "DIRECTORY_FULL": _full_directory,

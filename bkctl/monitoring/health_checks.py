@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from dataclasses import replace
 
 from bkctl.errors import ConnectionFault
+from bkctl.formats.pause_reasons import DELETIONS_PAUSED
 from bkctl.formats.scrub import PAUSED, ScrubStatus
 from bkctl.formats.service_info import ADMIN_GRPC
 from bkctl.monitoring.disk_health import (
@@ -38,6 +39,7 @@ from bkctl.monitoring.snapshot import (
 from bkctl.monitoring.sources.api import hosts_of
 from bkctl.monitoring.sources.obstacles import cause_of
 from bkctl.monitoring.under_replication import (
+    are_repairs_held_by_pause,
     describe_replication,
     describe_space,
     ledgers_on,
@@ -480,6 +482,8 @@ def _check_space(snapshot: Snapshot) -> Iterator[Problem]:
     forecast, replication = snapshot.space_forecast, snapshot.replication.value
     if replication is not None and forecast.repairs.missing_bytes:
         text = describe_space(forecast)
+        if are_repairs_held_by_pause(snapshot):
+            text = f"deleted ledgers keep space from the repairs, because {DELETIONS_PAUSED}; {text}"
         problem = Problem("REPAIRS_LACK_SPACE", Severity.WARNING, "", text, "LEDGERS_UNDERREPLICATED")
         yield problem if replication.mark_count else _without_markers(problem, snapshot)
     if forecast.loss is not None and forecast.loss.missing_bytes:

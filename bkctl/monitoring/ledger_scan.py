@@ -277,7 +277,7 @@ class LedgerScanner:
         self._tally: ReplicaTally | None = None
         self._running = RunningCopies()
         self._is_tally_complete = False
-        self._forecast: tuple[list[tuple[str, str, bool, bool]], SpaceForecast] | None = None
+        self._forecast: tuple[Sequence[object], SpaceForecast] | None = None
         self.counts: Reading[LedgerCounts] = Reading()
         self.page: Reading[LedgerPage] = Reading()
         self.streams = StreamLedgers(source)
@@ -321,19 +321,25 @@ class LedgerScanner:
             self._task.cancel()
         self._task = asyncio.create_task(self._scan_repeatedly(), name="ledger scan")
 
-    def space_forecast(self, bookies: Sequence[Bookie]) -> SpaceForecast:
+    def space_forecast(self, bookies: Sequence[Bookie], *, is_paused: bool) -> SpaceForecast:
         """Compare the last scan with the bookies' capacities.
 
-        The result is kept until the next scan, unless the bookies' conditions change. With later capacities,
-        the copies since the scan would count both as stored and as pending.
+        The result is kept until the next scan, unless the bookies' conditions change, or whether the deletion
+        of ledgers `is_paused`. With later capacities, the copies since the scan would count both as stored
+        and as pending.
         """
         if self._tally is None:
             return SpaceForecast(complete=self._is_tally_complete)
-        key = [(b.bookie_id, b.condition, b.space.value is None, b.statistics.value is None) for b in bookies]
+        states = [
+            (b.bookie_id, b.condition, b.space.value is None, b.statistics.value is None) for b in bookies
+        ]
+        key = [is_paused, *states]
         if self._forecast is None or self._forecast[0] != key:
             if self._forecast is not None and self._forecast[1].repairs.needed_bytes:
                 self.scan_soon()
-            found = self._tally.forecast(bookies, self._running, complete=self._is_tally_complete)
+            found = self._tally.forecast(
+                bookies, self._running, complete=self._is_tally_complete, is_paused=is_paused
+            )
             self._forecast = key, found
         return self._forecast[1]
 

@@ -212,7 +212,9 @@ class ClusterPoller:
             busiest=self._busy.busiest if self.settings.busiest_max else None,
         )
         if snapshot.bookies and snapshot.counts.error is None and not is_scan_outdated(snapshot):
-            snapshot = replace(snapshot, space_forecast=self.scanner.space_forecast(snapshot.bookies))
+            is_paused = snapshot.replication.value is not None and snapshot.replication.value.deletions_paused
+            forecast = self.scanner.space_forecast(snapshot.bookies, is_paused=is_paused)
+            snapshot = replace(snapshot, space_forecast=forecast)
         snapshot = replace(snapshot, problems=find_problems(snapshot))
         if self._needs_scan(snapshot):
             self.scanner.scan_soon()

@@ -81,10 +81,15 @@ class ReplicaTally:
         for sample, size_bytes in sizes.items():
             sample.add(ledger_id, metadata, size_bytes, draw)
 
-    def forecast(self, bookies: Sequence[Bookie], running: RunningCopies, *, complete: bool) -> SpaceForecast:
-        """Place the repairs. If none has a source, also place the replicas of the fullest bookie."""
+    def forecast(
+        self, bookies: Sequence[Bookie], running: RunningCopies, *, complete: bool, is_paused: bool = False
+    ) -> SpaceForecast:
+        """Place the repairs. If none has a source, also place the replicas of the fullest bookie.
+
+        The space of deleted ledgers counts, unless their deletion `is_paused`.
+        """
         room = {
-            BookieId(each.bookie_id): _unclaimed(each, running.claims)
+            BookieId(each.bookie_id): _unclaimed(each, running.claims, is_paused=is_paused)
             for each in bookies
             if each.bookie_id in self._by_bookie and (each.state != "ro" or _is_full(each))
         }
@@ -122,10 +127,10 @@ def _is_full(bookie: Bookie) -> bool:
     return space is not None and capacity is not None and space.used_ratio >= capacity.threshold_ratio
 
 
-def _unclaimed(bookie: Bookie, claims: Mapping[str, int]) -> Capacity | None:
+def _unclaimed(bookie: Bookie, claims: Mapping[str, int], *, is_paused: bool) -> Capacity | None:
     if bookie.capacity is None or bookie.condition in ("down", "lost"):
         return None
-    capacity = bookie.capacity.after_collection()
+    capacity = bookie.capacity.after_collection() if is_paused else bookie.capacity.for_repairs()
     pools = enumerate(capacity.pool_copy_bytes)
     left = tuple(max(0, size - claims.get(f"{bookie.bookie_id}/{pool}", 0)) for pool, size in pools)
     return replace(capacity, pool_copy_bytes=left)

@@ -117,6 +117,14 @@ def describe_space(forecast: SpaceForecast) -> str:
     return f"the cluster could not {loss}: {'; '.join(filter(None, (single, _describe_shortages(need))))}"
 
 
+def are_repairs_held_by_pause(snapshot: Snapshot) -> bool:
+    """Return whether a bookie that lacks space for repairs has deleted ledgers that a pause keeps."""
+    if snapshot.replication.value is None or not snapshot.replication.value.deletions_paused:
+        return False
+    full = map(snapshot.bookie, snapshot.space_forecast.repairs.full_bookies)
+    return any(bookie and bookie.capacity and bookie.capacity.pool_repair_bytes for bookie in full)
+
+
 def _describe_shortages(need: SpaceNeed) -> str:
     parts = []
     if need.no_target_bytes:

@@ -138,7 +138,7 @@ def new_listener(
     reads: ReadProcessor,
     successions: Successions,
     credentials: Credentials,
-    capacity: Callable[[], Capacity],
+    capacity: Callable[[Sequence[int]], Capacity],
 ) -> Listener:
     settings = view.settings
     identity = BookieIdentity(view.bookie_id, view.instance_id or "")

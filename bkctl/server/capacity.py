@@ -13,7 +13,7 @@ Source: none. Upstream reports only the total and the free bytes.
 """
 
 from collections import Counter, defaultdict
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 
 from bkctl.config.bookie import BookieSettings
@@ -27,6 +27,9 @@ from bkctl.server.gc.reclaimable import Reclaimable
 _INDEX_BYTES_PER_ENTRY = 24  # a key and a location
 _ASSUMED_ENTRY_BYTES = 1024
 _ASSUMED_ENTRIES = 1024  # the weight of that size, so that a few small adds do not decide
+
+_Freed = Callable[[Reclaimable], int]
+"""Selects the garbage that counts as space."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,9 +54,8 @@ class _Room:
     garbage: Reclaimable
     is_full: bool
 
-    def left(self, *, for_copies: bool, collected: bool) -> float:
-        garbage_bytes = self.garbage.copy_bytes if for_copies else self.garbage.client_bytes
-        freed_bytes = garbage_bytes if collected else 0
+    def left(self, freed: _Freed, *, for_copies: bool) -> float:
+        freed_bytes = freed(self.garbage)
         if self.is_full and not freed_bytes:
             return 0
         return max(0, self.size_bytes + freed_bytes - (self.kept_bytes if for_copies else 0))
@@ -84,9 +86,12 @@ def capacity_of(
         lacks_only_space: Whether full directories are the only reasons for being read-only, if there are any.
     """
     pools = _Pools(settings, policy, reports, loads, index_share)
-    usable_bytes = pools.usable_bytes(collected=False) if is_writable else 0
-    now, later = (pools.accepted(for_copies=True, collected=collected) for collected in (False, True))
-    later_bytes = pools.usable_bytes(collected=True) if lacks_only_space else 0
+    usable_bytes = pools.usable_bytes(lambda _: 0) if is_writable else 0
+    now = pools.accepted(lambda _: 0, for_copies=True)
+    later = pools.accepted(lambda garbage: garbage.copy_bytes, for_copies=True)
+    for_repairs = pools.accepted(lambda garbage: garbage.repair_bytes, for_copies=True)
+    has_deletions = lacks_only_space and any(for_repairs[pool] > later[pool] for pool in later)
+    later_bytes = pools.usable_bytes(lambda garbage: garbage.client_bytes) if lacks_only_space else 0
     distinct = [*dict.fromkeys(pools.of_directories)]
     copy_bytes = tuple(now.get(pool, 0) if usable_bytes else 0 for pool in distinct)
     return Capacity(
@@ -99,6 +104,7 @@ def capacity_of(
         reclaimable_copy_bytes=sum(later.values()) - sum(copy_bytes) if later_bytes else 0,
         garbage_bytes=sum(load.garbage.client_bytes for load in loads),
         threshold_ratio=policy.usage_max,
+        pool_repair_bytes=tuple(for_repairs.get(pool, 0) for pool in distinct) if has_deletions else (),
     )
 
 
@@ -131,15 +137,13 @@ class _Pools:
             pending[devices[index_path]] += int(index_share * load.pending_bytes)
             garbage[devices[path]].append(load.garbage)
         self._rooms = {
-            pool: _room(settings, disks[group[0].path], group, pending[pool], garbage[pool])
+            pool: _room(settings, disks[group[0].path], group[0], pending[pool], garbage[pool])
             for pool, group in ((group[0].device, group) for group in groups)
         }
 
-    def accepted(self, *, for_copies: bool, collected: bool) -> Mapping[int | None, int]:
-        """Return the entries that fit into each pool with ledger directories, now or once `collected`."""
-        left = {
-            pool: room.left(for_copies=for_copies, collected=collected) for pool, room in self._rooms.items()
-        }
+    def accepted(self, freed: _Freed, *, for_copies: bool) -> Mapping[int | None, int]:
+        """Return the entries that fit into each pool with ledger directories."""
+        left = {pool: room.left(freed, for_copies=for_copies) for pool, room in self._rooms.items()}
         indexes = Counter(index for _, index in self._in_service)
         accepted: dict[int | None, int] = {pool: int(left[pool]) for pool, _ in self._in_service}
         for pool, index in self._in_service:
@@ -148,9 +152,9 @@ class _Pools:
                 accepted[pool] = min(accepted[pool], int(directory_bytes * self.of_directories.count(pool)))
         return accepted
 
-    def usable_bytes(self, *, collected: bool) -> int:
+    def usable_bytes(self, freed: _Freed) -> int:
         """Return what clients can add to all directories together."""
-        accepted = self.accepted(for_copies=False, collected=collected)
+        accepted = self.accepted(freed, for_copies=False)
         if any(room.is_full for pool, room in self._rooms.items() if pool not in accepted):
             return 0  # a journal or an index
         if not self._stops_at_first:
@@ -162,18 +166,14 @@ class _Pools:
 def _room(
     settings: BookieSettings,
     disk: Disk,
-    reports: Sequence[DirectoryReport],
+    report: DirectoryReport,
     pending_bytes: int,
     directories: Sequence[Reclaimable],
 ) -> _Room:
-    size_bytes = disk.usable_bytes - disk.floor_bytes - pending_bytes
-    size_bytes += sum(report.transient_bytes for report in reports) - disk.journal_kept_bytes
-    garbage = Reclaimable(
-        sum(each.client_bytes for each in directories), sum(each.copy_bytes for each in directories)
-    )
-    if disk.is_full and not _resumes(settings, reports[0], garbage.client_bytes):
+    garbage = Reclaimable(*map(sum, zip(*directories, strict=True)))
+    if disk.is_full and not _resumes(settings, report, garbage.client_bytes):
         garbage = Reclaimable()
-    return _Room(size_bytes, disk.client_bytes, garbage, disk.is_full)
+    return _Room(disk.acceptable_bytes - pending_bytes, disk.client_bytes, garbage, disk.is_full)
 
 
 def _resumes(settings: BookieSettings, report: DirectoryReport, freed_bytes: int) -> bool:

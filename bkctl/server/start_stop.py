@@ -314,9 +314,12 @@ class BookieServer:
         if self.scrubber is not None:
             self.scrubber.reconfigure(settings)
 
-    def capacity(self) -> Capacity:
-        """Return what the bookie still accepts."""
-        return self.disk_checks.capacity()
+    def capacity(self, awaited_bytes: Sequence[int] = ()) -> Capacity:
+        """Return what the bookie still accepts, and free what repairs wait to send to each pool."""
+        capacity = self.disk_checks.capacity()
+        if len(awaited_bytes) == len(capacity.pool_copy_bytes):
+            self.collector.free_for_repairs([awaited_bytes[pool] for pool in capacity.directory_pools])
+        return capacity
 
     async def flush(self) -> None:
         """Take a checkpoint; see `CheckpointSchedule.take`."""

@@ -167,12 +167,13 @@ class ClientConnectionV3:
         request.getBookieInfoRequest.requested = TOTAL_DISK_CAPACITY | FREE_DISK_SPACE
         return txn_id, encode(request)
 
-    def capacity(self) -> tuple[int, bytes]:
+    def capacity(self, awaited_bytes: Sequence[int] = ()) -> tuple[int, bytes]:
         """Ask what the bookie still accepts. The response is a `Capacity`."""
         txn_id = self._expect(pb.GET_BOOKIE_INFO, -1, -1, read_capacity)
         request = new_request(pb.GET_BOOKIE_INFO, txn_id)
         request.getBookieInfoRequest.requested = TOTAL_DISK_CAPACITY | FREE_DISK_SPACE
         request.getBookieInfoRequest.capacity = True
+        request.getBookieInfoRequest.awaitedBytes.extend(awaited_bytes)
         return txn_id, encode(request)
 
     def forget(self, request_id: int) -> None:

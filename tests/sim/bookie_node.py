@@ -400,7 +400,7 @@ class BookieNode:
             v3 = RequestProcessorV3(
                 self.bookie,
                 reads,
-                lambda: estimate_capacity(1 << 40, 1 << 39),
+                lambda _awaited: estimate_capacity(1 << 40, 1 << 39),
                 BookieIdentity(self.bookie_id),
             )
             self._requests = RequestProcessor(self.bookie, reads, v3, batch_read_bytes_max=_FRAME_BYTES_MAX)

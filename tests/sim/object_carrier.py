@@ -222,7 +222,7 @@ class ObjectChannel:
     async def force_ledger(self, ledger_id: int) -> None:
         await self._call(lambda node, reply: node.force(ledger_id, reply))
 
-    async def capacity(self) -> Capacity:
+    async def capacity(self, awaited_bytes: Sequence[int] = ()) -> Capacity:
         return estimate_capacity(1 << 40, 1 << 40)
 
     async def list_entries(self, ledger_id: int, identity: bytes | None = None) -> Availability:

@@ -163,8 +163,7 @@ class Wire:
         request = v3.new_request(operation, self._txn, priority=priority)
         message = getattr(request, v3.REQUEST_FIELD[operation])
         message.SetInParent()
-        for name, value in fields.items():
-            setattr(message, name, value)
+        message.MergeFrom(type(message)(**fields))
         return pack_frame(request.SerializeToString())
 
     async def close(self) -> None:

@@ -167,7 +167,9 @@ class FragmentReplicator:
         )
         if not has_missed_few:
             try:
-                async with self.budget.claim(ledger_id, fragment.bookie_id, size_bytes) as guard:
+                async with self.budget.claim(
+                    ledger_id, fragment.bookie_id, size_bytes, is_repair=True
+                ) as guard:
                     return await self._copy_back(ledger_id, metadata, fragment, guard)
             except NoSpaceError:
                 if fragment.bookie_id not in await self._client.chooser.read_only():

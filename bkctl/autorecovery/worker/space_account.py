@@ -3,7 +3,7 @@
 Invariants:
 
 1. A claim is granted only if it fits beside all others. Garbage counts only for a copy that is alone, so a
-   collection that fails leaves at most one unfinished copy.
+   collection that fails leaves at most one unfinished copy. Deleted ledgers are garbage only for a repair.
 2. Nothing is sent beyond the reported space. If the claims exceed it, each process gets its share.
 3. If the space shrinks, the copies that are nearest to their end continue, and the others stop. Among
    processes, a fixed order decides, so that they do not all stop.
@@ -25,6 +25,8 @@ class Claim:
         left_bytes: What the bookie has yet to acknowledge, including `sending_bytes`.
         short_since_s: Since when the rest has not fitted, or None.
         continues: Whether the bookie has a part from an earlier attempt.
+        is_repair: Whether the copy restores a missing replica, instead of moving one.
+        is_waiting: Whether it has entries to send for which there is no free space.
     """
 
     left_bytes: int = 0
@@ -32,6 +34,8 @@ class Claim:
     short_since_s: float | None = None
     has_begun: bool = False
     continues: bool = False
+    is_repair: bool = False
+    is_waiting: bool = False
 
     @property
     def unsent_bytes(self) -> int:
@@ -44,6 +48,7 @@ class Reading(NamedTuple):
     Attributes:
         preceding_bytes: The part of `foreign_bytes` that has precedence when copies must stop.
         written_bytes: The account's counter before the request.
+        deleted_bytes: What the ledgers in their grace period add to `garbage_bytes`.
     """
 
     copy_bytes: int = 0
@@ -51,6 +56,10 @@ class Reading(NamedTuple):
     foreign_bytes: int = 0
     preceding_bytes: int = 0
     written_bytes: int = 0
+    deleted_bytes: int = 0
+
+    def freeable_bytes(self, *, is_repair: bool) -> int:
+        return self.garbage_bytes + (self.deleted_bytes if is_repair else 0)
 
 
 @dataclass(slots=True)
@@ -82,6 +91,11 @@ class SpaceAccount:
         return self.reading.copy_bytes - self._unreported_bytes - claimed_bytes
 
     @property
+    def awaited_bytes(self) -> int:
+        """The rest of the repairs that wait for space."""
+        return sum(claim.unsent_bytes for claim in self.claims if claim.is_repair and claim.is_waiting)
+
+    @property
     def _granted_bytes(self) -> int:
         return sum(claim.left_bytes for claim in self.claims)
 
@@ -96,15 +110,17 @@ class SpaceAccount:
         requested_bytes = self.requested_bytes if beside_requests else 0
         claimed_bytes = self.reading.foreign_bytes + requested_bytes + self._granted_bytes
         is_alone, needed_bytes = claimed_bytes == claim.left_bytes, claimed_bytes + size_bytes
-        garbage_bytes = self.reading.garbage_bytes if with_garbage and is_alone else 0
-        free_bytes = self.reading.copy_bytes - self._unreported_bytes + garbage_bytes
+        free_bytes = self.reading.copy_bytes - self._unreported_bytes
+        if with_garbage and is_alone:
+            free_bytes += self.reading.freeable_bytes(is_repair=claim.is_repair)
         return (
             needed_bytes if claim.has_begun or claim.continues else with_margin(needed_bytes)
         ) <= free_bytes
 
-    def fits_alone(self, size_bytes: int) -> bool:
+    def fits_alone(self, size_bytes: int, *, is_repair: bool) -> bool:
         """Return whether a copy would fit if all claims ended unused."""
-        return with_margin(size_bytes) <= self.reading.copy_bytes + self.reading.garbage_bytes
+        freeable_bytes = self.reading.freeable_bytes(is_repair=is_repair)
+        return with_margin(size_bytes) <= self.reading.copy_bytes + freeable_bytes
 
     def draw(self, size_bytes: int) -> bool:
         """Take bytes from the confirmed allowance, and return whether it had them."""
@@ -123,10 +139,10 @@ class SpaceAccount:
     def update(self, reading: Reading, now_s: float) -> None:
         """Apply a reading that began after the allowance was published, and mark the copies to stop."""
         self.reading, self.confirmed_bytes = reading, self.allowance_bytes
-        left_bytes = reading.copy_bytes + reading.garbage_bytes - reading.preceding_bytes
+        left_bytes = reading.copy_bytes - reading.preceding_bytes
         for claim in sorted(self.claims, key=lambda claim: claim.unsent_bytes):
             left_bytes -= claim.unsent_bytes
-            if left_bytes >= 0 or not claim.unsent_bytes:
+            if left_bytes + reading.freeable_bytes(is_repair=claim.is_repair) >= 0 or not claim.unsent_bytes:
                 claim.short_since_s = None
             elif claim.short_since_s is None:
                 claim.short_since_s = now_s

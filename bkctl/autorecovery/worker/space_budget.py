@@ -8,6 +8,7 @@ Invariants:
    after a random pause.
 3. Claims end with the metadata session, as the replication locks do.
 4. A bookie that does not report its space receives copies without a limit.
+5. A bookie is asked for the space of its deleted ledgers only while a repair has entries that do not fit.
 
 `space_account` has the rules for what fits. Apache BookKeeper has no such budget.
 """
@@ -19,7 +20,7 @@ import random
 from collections import defaultdict
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext, suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import NamedTuple
 
@@ -28,6 +29,7 @@ from bkctl.client.bookkeeper import BookKeeper
 from bkctl.errors import BkctlError, MetadataStoreError, NotEnoughBookiesError
 from bkctl.formats.disk_parts import Capacity
 from bkctl.metadata.copies import SpaceClaims
+from bkctl.metadata.deletion_pause import are_deletions_paused
 from bkctl.placement.fitting import with_margin
 from bkctl.runtime import running_time
 from bkctl.runtime.tasks import cancel, run_all
@@ -68,6 +70,7 @@ class Shortage(NamedTuple):
     size_bytes: int
     available_bytes: int
     is_contended: bool
+    is_repair: bool
 
 
 class NoSpaceError(NotEnoughBookiesError):
@@ -90,11 +93,13 @@ class NoSpaceError(NotEnoughBookiesError):
         )
 
 
-async def read_capacity(client: BookKeeper, bookie_id: BookieId) -> Capacity | None:
+async def read_capacity(
+    client: BookKeeper, bookie_id: BookieId, awaited_bytes: Sequence[int] = ()
+) -> Capacity | None:
     """Return what a bookie still accepts, or None if it does not report that."""
     try:
         async with running_time.timeout(client.settings.read_timeout_ms / 1000):
-            capacity = await client.pool.channel(bookie_id).capacity()
+            capacity = await client.pool.channel(bookie_id).capacity(awaited_bytes)
     except (BkctlError, TimeoutError) as error:
         log.debug("bookie %s does not report its space: %s", bookie_id, error)
         return None
@@ -136,6 +141,13 @@ class _Target:
     def account(self, ledger_id: LedgerId) -> SpaceAccount:
         return self.accounts[self._pool(ledger_id)]
 
+    @property
+    def awaited_bytes(self) -> list[int]:
+        """What repairs wait to send to each pool, or an empty list."""
+        pools = range(len(self.capacity.pool_repair_bytes) if self.capacity else 0)
+        awaited = [self.accounts[pool].awaited_bytes for pool in pools]
+        return awaited if any(awaited) else []
+
     def _pool(self, ledger_id: LedgerId) -> int:
         return self.capacity.pool_of(ledger_id) if self.capacity else 0
 
@@ -143,8 +155,10 @@ class _Target:
         """Describe a copy of `size_bytes`, which include its `claim`."""
         account = self.account(ledger_id)
         available_bytes = max(0, account.unclaimed_bytes - account.requested_bytes + claim.left_bytes)
-        is_contended = account.fits_alone(size_bytes)
-        shortage = Shortage(self.bookie_id, self._pool(ledger_id), size_bytes, available_bytes, is_contended)
+        is_contended = account.fits_alone(size_bytes, is_repair=claim.is_repair)
+        shortage = Shortage(
+            self.bookie_id, self._pool(ledger_id), size_bytes, available_bytes, is_contended, claim.is_repair
+        )
         return NoSpaceError([shortage], has_begun=claim.has_begun)
 
 
@@ -175,10 +189,11 @@ class SpaceBudget:
         *,
         with_garbage: bool = True,
         continues: bool = False,
+        is_repair: bool = False,
     ) -> AsyncIterator[SendGuard]:
         """Claim space for the block, and yield the guard for its entries. Raises NoSpaceError."""
         target = await self._current(bookie_id)
-        account, claim = target.account(ledger_id), Claim(continues=continues)
+        account, claim = target.account(ledger_id), Claim(continues=continues, is_repair=is_repair)
         account.claims.append(claim)
         try:
             await self._grow(ledger_id, target, account, claim, size_bytes, with_garbage=with_garbage)
@@ -195,7 +210,9 @@ class SpaceBudget:
         """Return whether one of the shortages is over, according to the last readings."""
         return any(
             (target := self._targets[each.bookie_id]).capacity is not None
-            and target.accounts[each.pool].fits(Claim(), each.size_bytes, with_garbage=True)
+            and target.accounts[each.pool].fits(
+                Claim(is_repair=each.is_repair), each.size_bytes, with_garbage=True
+            )
             for each in shortages
         )
 
@@ -203,7 +220,7 @@ class SpaceBudget:
         """Return whether a copy still depends on the claims of others, according to the last readings."""
         return not self.has_space(shortages) and any(
             (target := self._targets[each.bookie_id]).capacity is not None
-            and target.accounts[each.pool].fits_alone(each.size_bytes)
+            and target.accounts[each.pool].fits_alone(each.size_bytes, is_repair=each.is_repair)
             for each in shortages
         )
 
@@ -262,7 +279,9 @@ class SpaceBudget:
             is_short = claim.short_since_s is not None and _now_s() > claim.short_since_s + SHORTAGE_S
             if is_misplaced or is_overdue or is_short:
                 raise target.no_space(ledger_id, claim.left_bytes, claim)
+            claim.is_waiting = True
             await asyncio.sleep(_POLL_S)
+        claim.is_waiting = False
         claim.sending_bytes += size_bytes
         try:
             yield
@@ -307,21 +326,30 @@ class SpaceBudget:
         await self._exchanges.run(self._exchange)
         foreign, began_s = self._foreign, _now_s()
         written = {pool: account.written_bytes for pool, account in target.accounts.items()}
-        capacity, now_s = await read_capacity(self._client, target.bookie_id), _now_s()
+        capacity, now_s = await read_capacity(self._client, target.bookie_id, target.awaited_bytes), _now_s()
         target.session_id = session_id
         if capacity is None:
             target.valid_until_s = now_s + _SILENT_FACTOR * (now_s - began_s)
             if now_s > target.reported_s + _LAST_REPORT_S:
                 target.capacity = None
             return
+        if capacity.pool_repair_bytes and await are_deletions_paused(self._tree, self._client.metadata.root):
+            capacity = replace(capacity, pool_repair_bytes=())
         target.capacity, target.reported_s, target.valid_until_s = capacity, now_s, now_s + _VALID_S
-        is_collected = now_s > target.uncollected_s + _NO_COLLECTION_S
-        garbage_bytes = capacity.reclaimable_pool_bytes if is_collected else 0
+        if now_s <= target.uncollected_s + _NO_COLLECTION_S:
+            capacity = replace(capacity, reclaimable_copy_bytes=0, pool_repair_bytes=())
+        garbage_bytes, repair_bytes = capacity.reclaimable_pool_bytes, capacity.for_repairs().pool_copy_bytes
         for pool, copy_bytes in enumerate(capacity.pool_copy_bytes):
             claimed = {name: each.get(_key(target, pool), 0) for name, each in foreign.items()}
             preceding = sum(size for name, size in claimed.items() if name < self._claims.name)
+            deleted_bytes = max(0, repair_bytes[pool] - copy_bytes - garbage_bytes)
             reading = Reading(
-                copy_bytes, garbage_bytes, sum(claimed.values()), preceding, written.get(pool, 0)
+                copy_bytes,
+                garbage_bytes,
+                sum(claimed.values()),
+                preceding,
+                written.get(pool, 0),
+                deleted_bytes,
             )
             target.accounts[pool].update(reading, now_s)
 

@@ -52,6 +52,7 @@ class PlannedCopy(NamedTuple):
     send: Send
     size_bytes: int
     remainders: dict[BookieId, int]
+    is_repair: bool
 
     @property
     def position(self) -> Position:
@@ -116,7 +117,8 @@ class TargetChoice:
         send: Send,
     ) -> PlannedCopy:
         """Measure a copy, and what the targets of its earlier attempts still lack."""
-        copy = PlannedCopy(ledger_id, metadata, fragment, send, await measure(fragment.entries), {})
+        size_bytes, is_repair = await measure(fragment.entries), await self._is_repair(fragment)
+        copy = PlannedCopy(ledger_id, metadata, fragment, send, size_bytes, {}, is_repair)
         find_missing = partial(self._checker.find_missing_entries, ledger_id, metadata, fragment.stripe)
         for target in await self._records.targets(ledger_id, copy.position) if copy.is_recorded else ():
             if target in await self._client.chooser.writable():
@@ -126,11 +128,19 @@ class TargetChoice:
                     copy.remainders[target] = min(copy.size_bytes, lacking_bytes + syncing_bytes)
         return copy
 
+    async def _is_repair(self, fragment: LedgerFragment) -> bool:
+        """Return whether a replica is missing, rather than moved to a chosen bookie or off a running one."""
+        if fragment.to is not None or fragment.bookie_id not in self._evacuating:
+            return fragment.to is None
+        chooser = self._client.chooser
+        return fragment.bookie_id not in {*await chooser.writable(), *await chooser.read_only()}
+
     async def run(self, copy: PlannedCopy, known: Sequence[Shortage] = ()) -> tuple[BookieId, EntrySet]:
         """Copy to the first bookie that has space and accepts the entries. Return it and the unreadable ones.
 
-        A bookie that must first collect garbage is the last choice. Raises NoSpaceError, which includes the
-        `known` shortages, or the error of a bookie that rejects the entries.
+        A bookie that must first collect garbage comes after the others, and one that must end grace periods
+        is the last choice. Raises NoSpaceError, which includes the `known` shortages, or the error of a
+        bookie that rejects the entries.
         """
         refused: dict[BookieId, BookKeeperError] = {}
         full: dict[BookieId, Shortage] = {}
@@ -144,8 +154,10 @@ class TargetChoice:
                     raise
                 target = None
             if target is None:
-                untried = (b for b in full if b not in collecting and self._budget.has_space([full[b]]))
-                if (target := next(untried, None)) is None:
+                untried = [full[b] for b in full if b not in collecting]
+                ranked = [*(each._replace(is_repair=False) for each in untried), *untried]
+                fitting = (each.bookie_id for each in ranked if self._budget.has_space([each]))
+                if (target := next(fitting, None)) is None:
                     break
                 collecting.add(target)
                 del full[target]
@@ -194,7 +206,12 @@ class TargetChoice:
         except BookKeeperError as error:
             raise TargetRejectedError(error) from error
         async with self._budget.claim(
-            ledger_id, target, size_bytes, with_garbage=with_garbage, continues=target in copy.remainders
+            ledger_id,
+            target,
+            size_bytes,
+            with_garbage=with_garbage,
+            continues=target in copy.remainders,
+            is_repair=copy.is_repair,
         ) as guard:
             if copy.is_recorded:
                 empty_for = identity_of(copy.metadata) if await self._is_empty(target, ledger_id) else None

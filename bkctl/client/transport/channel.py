@@ -431,9 +431,14 @@ class BookieChannel:
             await self._read(self._request, Release.LACS, lambda machine: machine.bookie_info()),
         )
 
-    async def capacity(self) -> "Capacity":
-        """Return what the bookie still accepts. An estimate does not show whether it is read-only."""
-        response = await self._read(self._request, Release.LACS, lambda machine: machine.capacity())
+    async def capacity(self, awaited_bytes: Sequence[int] = ()) -> "Capacity":
+        """Return what the bookie still accepts. An estimate does not show whether it is read-only.
+
+        `awaited_bytes` is what repairs wait to send to each pool. The bookie frees deleted ledgers for it.
+        """
+        response = await self._read(
+            self._request, Release.LACS, lambda machine: machine.capacity(awaited_bytes)
+        )
         return cast("Capacity", response)
 
     def _request(self, release: Release, request: Request, waits_ms: int = 0) -> Awaitable[Any]:

@@ -187,14 +187,16 @@ class ReadLacRequest(_message.Message):
     def __init__(self, ledgerId: _Optional[int] = ..., reuse: _Optional[_Union[ReadLacRequest.Reuse, str]] = ..., ledgerIdentity: _Optional[bytes] = ..., evict: _Optional[bool] = ...) -> None: ...
 
 class GetBookieInfoRequest(_message.Message):
-    __slots__ = ("requested", "identity", "capacity")
+    __slots__ = ("requested", "identity", "capacity", "awaitedBytes")
     REQUESTED_FIELD_NUMBER: _ClassVar[int]
     IDENTITY_FIELD_NUMBER: _ClassVar[int]
     CAPACITY_FIELD_NUMBER: _ClassVar[int]
+    AWAITEDBYTES_FIELD_NUMBER: _ClassVar[int]
     requested: int
     identity: BookieIdentity
     capacity: bool
-    def __init__(self, requested: _Optional[int] = ..., identity: _Optional[_Union[BookieIdentity, _Mapping]] = ..., capacity: _Optional[bool] = ...) -> None: ...
+    awaitedBytes: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, requested: _Optional[int] = ..., identity: _Optional[_Union[BookieIdentity, _Mapping]] = ..., capacity: _Optional[bool] = ..., awaitedBytes: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class BookieIdentity(_message.Message):
     __slots__ = ("bookieId", "instanceId")
@@ -313,7 +315,7 @@ class GetBookieInfoResponse(_message.Message):
     def __init__(self, status: _Optional[_Union[StatusCode, str]] = ..., totalDiskCapacity: _Optional[int] = ..., freeDiskSpace: _Optional[int] = ..., identity: _Optional[_Union[BookieIdentity, _Mapping]] = ..., capacity: _Optional[_Union[BookieCapacity, _Mapping]] = ...) -> None: ...
 
 class BookieCapacity(_message.Message):
-    __slots__ = ("usableBytes", "poolCopyBytes", "directoryPools", "reclaimableBytes", "reclaimableCopyBytes", "garbageBytes", "thresholdRatio")
+    __slots__ = ("usableBytes", "poolCopyBytes", "directoryPools", "reclaimableBytes", "reclaimableCopyBytes", "garbageBytes", "thresholdRatio", "poolRepairBytes")
     USABLEBYTES_FIELD_NUMBER: _ClassVar[int]
     POOLCOPYBYTES_FIELD_NUMBER: _ClassVar[int]
     DIRECTORYPOOLS_FIELD_NUMBER: _ClassVar[int]
@@ -321,6 +323,7 @@ class BookieCapacity(_message.Message):
     RECLAIMABLECOPYBYTES_FIELD_NUMBER: _ClassVar[int]
     GARBAGEBYTES_FIELD_NUMBER: _ClassVar[int]
     THRESHOLDRATIO_FIELD_NUMBER: _ClassVar[int]
+    POOLREPAIRBYTES_FIELD_NUMBER: _ClassVar[int]
     usableBytes: int
     poolCopyBytes: _containers.RepeatedScalarFieldContainer[int]
     directoryPools: _containers.RepeatedScalarFieldContainer[int]
@@ -328,7 +331,8 @@ class BookieCapacity(_message.Message):
     reclaimableCopyBytes: int
     garbageBytes: int
     thresholdRatio: float
-    def __init__(self, usableBytes: _Optional[int] = ..., poolCopyBytes: _Optional[_Iterable[int]] = ..., directoryPools: _Optional[_Iterable[int]] = ..., reclaimableBytes: _Optional[int] = ..., reclaimableCopyBytes: _Optional[int] = ..., garbageBytes: _Optional[int] = ..., thresholdRatio: _Optional[float] = ...) -> None: ...
+    poolRepairBytes: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, usableBytes: _Optional[int] = ..., poolCopyBytes: _Optional[_Iterable[int]] = ..., directoryPools: _Optional[_Iterable[int]] = ..., reclaimableBytes: _Optional[int] = ..., reclaimableCopyBytes: _Optional[int] = ..., garbageBytes: _Optional[int] = ..., thresholdRatio: _Optional[float] = ..., poolRepairBytes: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class StartTLSResponse(_message.Message):
     __slots__ = ()

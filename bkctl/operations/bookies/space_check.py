@@ -12,6 +12,7 @@ from bkctl.errors import BkctlError
 from bkctl.formats.disk_parts import Capacity
 from bkctl.formats.ledger_identity import identity_of
 from bkctl.metadata.copies import CopyRecords, Position
+from bkctl.metadata.deletion_pause import are_deletions_paused
 from bkctl.metadata.store import MetadataStore
 from bkctl.operations.bookies.evacuation import closed_fragments_on
 from bkctl.placement.fitting import Fit
@@ -57,6 +58,12 @@ class SpaceCheck:
         capacities, hosts, records = await together(
             read_capacities(), client.chooser.hosts(), CopyRecords(store.tree, store.root).all()
         )
+        if any(each and each.pool_repair_bytes for each in capacities):
+            sets, is_paused = await together(
+                store.registration.sets(), are_deletions_paused(store.tree, store.root)
+            )
+            if leaving.isdisjoint(sets.registered) and not is_paused:
+                capacities = [each and each.for_repairs() for each in capacities]
         fit = Fit(dict(zip(bookies, capacities, strict=True)), hosts)
         begun = {ledger_id for ledger_id, holders in records.items() if not holders.isdisjoint(targets)}
         return cls(leaving, fit, begun)

@@ -202,6 +202,10 @@ class GarbageCollector:
     def offered_bytes_per_s(self) -> float:
         return self._shared.load.offered_bytes_per_s
 
+    def free_for_repairs(self, awaited_bytes: Sequence[int]) -> None:
+        """End grace periods if repairs cannot otherwise send these bytes to the disk of each directory."""
+        self._grace.check_disks(awaited_bytes)
+
     def reclaimable(self) -> Sequence[Reclaimable]:
         """Return the garbage that each directory frees by itself. It is summed once for each disk check."""
         if self._reclaimable is None:

@@ -16,6 +16,7 @@ from bkctl.runtime.text import count_of
 from bkctl.server.gc import shortage
 from bkctl.server.gc.job import Job
 from bkctl.server.gc.pressure import Disk
+from bkctl.server.gc.reclaimable import predict_reclaimable
 from bkctl.server.gc.schedule import now_s
 from bkctl.server.gc.sweeper import Shared
 from bkctl.server.gc.worker import DirectoryWorker
@@ -55,6 +56,8 @@ class GraceKeeper:
         self._deletions = Job(shared.spawn, partial(self._run_and_wake, delete_expired))
         self._hand_offs = Job(shared.spawn, partial(self._run_and_wake, hand_off_expired))
         self._reliefs = Job(shared.spawn, self._relieve_disks)
+        self._requested_bytes: Sequence[int] = ()  # by repairs, for the next relief
+        self._awaited_bytes: dict[DirectoryWorker, int] = {}  # the same for the current one
         self._changed = asyncio.Event()
         self._started_s = self._relieve_at_s = now_s()
         self._last_run_s = -math.inf  # when one of the first two jobs last ended
@@ -104,16 +107,34 @@ class GraceKeeper:
 
     # -- space -------------------------------------------------------------------------------------
 
-    def check_disks(self) -> None:
-        """End periods early if the last disk check shows that their space is needed."""
-        if self._reliefs.is_running or now_s() < self._relieve_at_s:
+    def check_disks(self, awaited_bytes: Sequence[int] = ()) -> None:
+        """End periods early if the last disk check shows that their space is needed.
+
+        `awaited_bytes` is what repairs wait to send to the disk of each directory. It counts for one relief,
+        because a repair repeats its request for as long as it waits.
+        """
+        if self._reliefs.is_running:
             return
+        self._requested_bytes = awaited_bytes or self._requested_bytes
+        if now_s() < self._relieve_at_s:
+            return
+        self._awaited_bytes = dict(zip(self._workers, self._requested_bytes, strict=False))
+        self._requested_bytes = ()
         if (self._deleted or self._moved) and self._short_disks():
             self._reliefs.start()
 
     def _missing_bytes(self, disk: Disk) -> int:
         share = disk.ledger_directories / len(self._workers)
         return shortage.missing_bytes(disk, share * self._shared.load.sustained_bytes_per_s)
+
+    def _missing_for_repairs(self, disk: Disk, workers: Sequence[DirectoryWorker]) -> int:
+        if not (disk.ledger_directories and (awaited_bytes := self._awaited_bytes.get(workers[0]))):
+            return 0
+        unflushed_bytes = sum(worker.collector.storage.unflushed_bytes for worker in workers)
+        return shortage.missing_for_repairs(disk, awaited_bytes + unflushed_bytes)
+
+    def _has_shortage(self, disk: Disk, workers: Sequence[DirectoryWorker]) -> bool:
+        return bool(self._missing_bytes(disk) or self._missing_for_repairs(disk, workers))
 
     def _short_disks(self) -> list[tuple[Disk, list[DirectoryWorker]]]:
         """Return each disk that is nearly full or has a shortage, with the directories that use it."""
@@ -123,7 +144,7 @@ class GraceKeeper:
                 disk, index_disk = worker.checked_disks
                 for each in [disk] if index_disk.ledger_directories else [disk, index_disk]:
                     found.setdefault(id(each), (each, []))[1].append(worker)
-        return [pair for pair in found.values() if pair[0].pressure == 1 or self._missing_bytes(pair[0])]
+        return [pair for pair in found.values() if pair[0].pressure == 1 or self._has_shortage(*pair)]
 
     async def _relieve_disks(self) -> None:
         began_s, before = now_s(), self._shared.counters.deleted_ledgers
@@ -136,7 +157,7 @@ class GraceKeeper:
     async def _relieve(self, disk: Disk, workers: Sequence[DirectoryWorker]) -> None:
         ledgers = self._shared.ledgers
         hands_off = ledgers.next_hand_off_s < math.inf
-        deletes = ledgers.next_deletion_s < math.inf and self._missing_bytes(disk) > 0
+        deletes = ledgers.next_deletion_s < math.inf and self._has_shortage(disk, workers)
         try:
             if not (hands_off or deletes) or await self._shared.garbage.read_pause():
                 return
@@ -150,8 +171,9 @@ class GraceKeeper:
             return
         if chosen:
             log.info(
-                "the grace period of %s ends early, because %s needs the space for adds",
+                "the grace period of %s ends early, because %s needs the space for %s",
                 count_of(len(chosen), "deleted ledger"), workers[0].collector.directory,
+                "a repair" if self._awaited_bytes.get(workers[0]) else "adds",
             )  # fmt: skip
             self._deleted.end(np.array(chosen, np.int64))
             await self._deletions.run()
@@ -165,6 +187,11 @@ class GraceKeeper:
                 return []  # the next disk check shows whether it is still full
             disk = replace(disk, usable_bytes=usable_bytes)
         needed_bytes = self._missing_bytes(disk) - sum(each.returning_bytes for each in reserves)
+        if repair_bytes := self._missing_for_repairs(disk, workers):
+            for worker in workers:  # copies stop at a lower pressure, at which less garbage returns
+                if (state := worker.state) and (survey := worker.sweeper.survey):
+                    repair_bytes -= predict_reclaimable(self._shared.policy, state, survey).copy_bytes
+            needed_bytes = max(needed_bytes, repair_bytes)
 
         def choose() -> list[int]:
             freeable = sum((each.freeable_bytes for each in reserves), Counter[int]())

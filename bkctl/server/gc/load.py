@@ -35,7 +35,8 @@ class ClientLoad:
 
     @property
     def added_bytes(self) -> int:
-        return self._statistics.adds.size_bytes
+        """The adds of writers. Copies do not count, because they stop before they fill a disk."""
+        return self._statistics.adds.size_bytes - self._statistics.recovery_bytes
 
     def sample(self) -> None:
         if (elapsed_s := now_s() - self._sampled_s) < _SAMPLE_S_MIN:

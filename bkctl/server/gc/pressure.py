@@ -34,6 +34,7 @@ class Disk:
         working_bytes: The space for entries that are briefly stored twice, by a compaction or by a flush.
         client_bytes: The space above the floor that copies of replicas leave to clients.
         journal_kept_bytes: The space that its journals need even when it is almost full.
+        transient_bytes: The old journal files, which are deleted before it fills up.
     """
 
     total_bytes: int
@@ -46,6 +47,7 @@ class Disk:
     working_bytes: int = 0
     client_bytes: int = 0
     journal_kept_bytes: int = 0
+    transient_bytes: int = 0
 
     @property
     def usage(self) -> float:
@@ -58,6 +60,11 @@ class Disk:
     @property
     def headroom_bytes(self) -> int:
         return self.usable_bytes - self.floor_bytes - self.working_bytes
+
+    @property
+    def acceptable_bytes(self) -> int:
+        """The entries that still fit, if no garbage is freed. It is negative beyond the limit."""
+        return self.usable_bytes - self.floor_bytes + self.transient_bytes - self.journal_kept_bytes
 
     @property
     def relaxed_bytes(self) -> int:
@@ -123,4 +130,5 @@ def _disk(policy: GcPolicy, reports: Sequence[DirectoryReport]) -> Disk:
         working_bytes=working_bytes,
         client_bytes=int(client_bytes),
         journal_kept_bytes=journals * max(short_file_bytes, policy.journal_preallocate_bytes),
+        transient_bytes=sum(report.transient_bytes for report in reports),
     )

@@ -14,16 +14,24 @@ _STALL_FACTOR = 9 / 8  # a copy waits before it reaches its limit, because it se
 
 
 class Reclaimable(NamedTuple):
-    """The garbage that returns for clients, and for copies, which stop at a lower pressure."""
+    """The garbage that returns for clients, and for copies, which stop at a lower pressure.
+
+    `repair_bytes` is `copy_bytes` together with what the ledgers in their grace period would free.
+    """
 
     client_bytes: int = 0
     copy_bytes: int = 0
+    repair_bytes: int = 0
 
 
 def predict_reclaimable(policy: GcPolicy, state: planner.DirectoryState, survey: Survey) -> Reclaimable:
     """Return the garbage that compactions free without a request."""
     client_bytes = _freed_when_full(policy, state, survey)
-    return Reclaimable(client_bytes, min(client_bytes, _freed_at_copy_limit(policy, state, survey)))
+    copy_bytes = repair_bytes = min(client_bytes, _freed_at_copy_limit(policy, state, survey))
+    if (after := survey.after_deletions) is not None:
+        compacted_bytes = _freed_at_copy_limit(policy, replace(state, since_deletion_s=0), after)
+        repair_bytes = max(copy_bytes, survey.deleted_log_bytes + compacted_bytes)
+    return Reclaimable(client_bytes, copy_bytes, repair_bytes)
 
 
 def _freed_when_full(policy: GcPolicy, state: planner.DirectoryState, survey: Survey) -> int:

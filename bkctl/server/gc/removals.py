@@ -49,6 +49,10 @@ class GracePeriods:
     def __contains__(self, ledger_id: int) -> bool:
         return self._position(ledger_id) is not None
 
+    @property
+    def ledger_ids(self) -> LedgerIds:
+        return self._ledger_ids.compress(self._began_s != _CANCELLED)
+
     def _position(self, ledger_id: int) -> int | None:
         position = int(self._ledger_ids.searchsorted(ledger_id))
         is_found = position < self._ledger_ids.size and self._ledger_ids[position] == ledger_id

@@ -1,8 +1,8 @@
 """Decides which deleted ledgers lose their grace period because a disk needs their space. Performs no I/O.
 
 Pressure alone is no reason, because it is the normal state of a well-used disk. A disk has a *shortage* only
-if it is full, or if the adds of the next minute would fill it. Existing garbage is then used first, and after
-it the oldest deletions, until the shortage is covered.
+if it is full, if the adds of the next minute would fill it, or if a repair waits for space on it. Existing
+garbage is then used first, and after it the oldest deletions, until the shortage is covered.
 
 Source: none. Upstream has no grace period.
 """
@@ -30,6 +30,12 @@ def missing_bytes(disk: Disk, added_bytes_per_s: float) -> int:
     missing = disk.floor_bytes + expected_bytes + working_bytes - disk.usable_bytes
     # Space returns one log at a time.
     return max(missing, disk.log_bytes) if missing > 0 or disk.is_full else 0
+
+
+def missing_for_repairs(disk: Disk, awaited_bytes: int) -> int:
+    """Return how much must be freed so that repairs can add this much and leave the clients' share, or 0."""
+    missing = awaited_bytes + disk.client_bytes - disk.acceptable_bytes
+    return max(missing, disk.log_bytes) if missing > 0 else 0
 
 
 def _is_freed(usage: LogUsage, ratio: float) -> bool:

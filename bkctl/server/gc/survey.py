@@ -1,9 +1,11 @@
 """Summarizes the entry logs of one directory on its GC thread, so that the event loop can plan with them."""
 
 from collections import Counter
-from collections.abc import Iterator, Mapping, Sequence, Set
-from dataclasses import dataclass, field
+from collections.abc import Iterable, Iterator, Mapping, Sequence, Set
+from dataclasses import dataclass, field, replace
+from itertools import chain
 
+from bkctl.server.gc.removals import LedgerIds
 from bkctl.server.gc.status import ClosedLogs
 from bkctl.storage.directory_storage import DirectoryStorage
 from bkctl.storage.gc import ranking
@@ -23,6 +25,8 @@ class Survey:
         repaired: The corrupt logs that can be rewritten.
         open_logs: The logs that still receive entries.
         corrupt: The reason for each corrupt log.
+        deleted_log_bytes: The logs whose only live entries belong to ledgers in their grace period.
+        after_deletions: The other logs as they would be without these ledgers, or None if there are none.
     """
 
     closed: ClosedLogs = field(default_factory=ClosedLogs)
@@ -33,6 +37,8 @@ class Survey:
     moved_bytes: int = 0
     retained_bytes: int = 0
     smallest: Sequence[Candidate] = ()
+    deleted_log_bytes: int = 0
+    after_deletions: "Survey | None" = None
 
     @property
     def garbage_bytes(self) -> int:
@@ -69,31 +75,45 @@ def logs_with(
 
 
 def take_survey(
-    collector: DirectoryCollector, open_logs: Mapping[int, LedgerBytes], moved: Set[int], target_bytes: int
+    collector: DirectoryCollector,
+    open_logs: Mapping[int, LedgerBytes],
+    moved: Set[int],
+    deleted: LedgerIds,
+    target_bytes: int,
 ) -> Survey:
     """Survey a refreshed directory. `target_bytes` is passed to `ranking.rank`. Raises OSError."""
     usage, storage = collector.usage, collector.storage
     assert usage is not None
 
-    def bytes_of(ledger_ids: Set[int]) -> int:
-        if not ledger_ids:
-            return 0
+    def bytes_by_log(ledger_ids: Iterable[int]) -> dict[int, int]:
+        if not (stored := {ledger_id for ledger_id in ledger_ids if storage.is_stored(ledger_id)}):
+            return {}
         in_open_logs = (
-            storage.superseded.deduct(i, each.select(ledger_ids)) for i, each in open_logs.items()
+            (i, storage.superseded.deduct(i, each.select(stored))) for i, each in open_logs.items()
         )
-        return usage.bytes_of(ledger_ids) + sum(sum(sizes.values()) for sizes in in_open_logs)
+        return {i: sum(sizes.values()) for i, sizes in chain(usage.bytes_by_log(stored), in_open_logs)}
 
-    compactable = collector.compactable_logs()
-    return Survey(
+    compactable, open_usages = collector.compactable_logs(), usage_of_open_logs(open_logs, storage)
+    survey = Survey(
         ClosedLogs.of(usage.logs.values()),
         ranking.rank(compactable, target_bytes),
         collector.repaired_logs(),
-        [*usage_of_open_logs(open_logs, storage).values()],
+        [*open_usages.values()],
         dict(usage.damaged),
-        moved_bytes=bytes_of({ledger_id for ledger_id in moved if ledger_id in storage.ledgers}),
-        retained_bytes=bytes_of(set(storage.retained)),
+        moved_bytes=sum(bytes_by_log(each for each in moved if each in storage.ledgers).values()),
+        retained_bytes=sum(bytes_by_log(set(storage.retained)).values()),
         smallest=ranking.smallest(compactable),
     )
+    if not (deleted_bytes := bytes_by_log(deleted.tolist())):
+        return survey
+    left = {
+        log_id: replace(each, live_bytes=max(0, each.live_bytes - deleted_bytes.get(log_id, 0)))
+        for log_id, each in (compactable | open_usages).items()
+    }
+    dead_bytes = sum(left.pop(log_id).total_bytes for log_id in [*left] if not left[log_id].live_bytes)
+    still_open = [left.pop(log_id) for log_id in open_usages if log_id in left]
+    after = Survey(ranked=ranking.rank(left, target_bytes), open_logs=still_open)
+    return replace(survey, deleted_log_bytes=dead_bytes, after_deletions=after)
 
 
 def usage_of_open_logs(

@@ -4,7 +4,7 @@
 |---|---|
 | read | entry reads, batch reads, LAC reads, entry lists, long polls |
 | write | adds, including deferred-sync adds; force; explicit LAC writes; the reuse of a ledger id |
-| recover | fencing reads, recovery adds |
+| recover | fencing reads, recovery adds; bookie info that requests space for repairs |
 | any | bookie info (disk space) |
 | none | identity requests |
 """
@@ -61,6 +61,8 @@ def required_permission_v3(request: pb.Request) -> Permission | None:
         return Permission.WRITE
     if operation == pb.READ_LAC and request.readLacRequest.evict:
         return Permission.WRITE | Permission.RECOVER  # either one also allows the adds that follow
+    if operation == pb.GET_BOOKIE_INFO and request.getBookieInfoRequest.awaitedBytes:
+        return Permission.RECOVER
     if v3.is_identity_request(request):
         return None
     return _V3.get(operation, Permission.ADMINISTER)  # no other operation exists yet

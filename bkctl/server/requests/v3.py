@@ -8,7 +8,7 @@ Source: upstream's *V3 processors.
 
 import asyncio
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from typing import Any
 
@@ -52,7 +52,7 @@ class RequestProcessorV3:
         self,
         bookie: Bookie,
         reads: ReadProcessor,
-        capacity: Callable[[], Capacity],
+        capacity: Callable[[Sequence[int]], Capacity],
         identity: BookieIdentity,
         successions: Successions | None = None,
     ) -> None:
@@ -300,7 +300,7 @@ class RequestProcessorV3:
 
     async def _info(self, request: pb.Request) -> dict[str, Any]:
         requested = request.getBookieInfoRequest.requested
-        capacity = self._capacity()
+        capacity = self._capacity(request.getBookieInfoRequest.awaitedBytes)
         found: dict[str, Any] = {}
         if requested & v3.TOTAL_DISK_CAPACITY:
             found["totalDiskCapacity"] = capacity.total_bytes

@@ -8,10 +8,12 @@ from bkctl.autorecovery.worker import space_account
 from bkctl.autorecovery.worker.fragment_copy import FragmentCopy
 from bkctl.autorecovery.worker.space_account import SpaceAccount
 from bkctl.autorecovery.worker.space_budget import SpaceBudget
+from bkctl.autorecovery.worker.target_choice import TargetChoice
 from bkctl.formats.disk_parts import Capacity
 from bkctl.metadata.copies import SpaceClaims
 from bkctl.operations.bookies.space_check import SpaceCheck
 from bkctl.server import capacity
+from bkctl.server.gc.collector import GarbageCollector
 from bkctl.server.gc.replica_check import ReplicaCheck
 from bkctl.storage.superseded import SupersededBytes
 from tests.sim.mutant import Mutant, edited, seeds_until_violation
@@ -86,7 +88,7 @@ MUTANTS = [
     Mutant(
         "C10",
         "a bookie's figure ignores its threshold and reserves",
-        lambda: edited(capacity, "_room", (" - disk.floor_bytes", "")),
+        lambda: edited(capacity, "_room", (" - pending_bytes", " + disk.floor_bytes - pending_bytes")),
         "competing workers",
         40,
     ),
@@ -107,8 +109,24 @@ MUTANTS = [
     Mutant(
         "C13",
         "copies count on garbage that only a full disk frees",
-        lambda: edited(capacity, "_room", ("each.copy_bytes", "each.client_bytes")),
+        lambda: edited(
+            capacity, "_room", ("*directories,", "*((d.client_bytes,) * 3 for d in directories),")
+        ),
         "scenario",  # generated plans rarely have such garbage
+        40,
+    ),
+    Mutant(
+        "C14",
+        "deleted ledgers keep their space from a repair",
+        lambda: patch.object(GarbageCollector, "free_for_repairs", lambda *_: None),
+        "garbage on the targets",
+        40,
+    ),
+    Mutant(
+        "C15",
+        "a move gets the space of deleted ledgers",
+        lambda: patch.object(TargetChoice, "_is_repair", AsyncMock(return_value=True)),
+        "garbage on the targets",
         40,
     ),
 ]

@@ -223,6 +223,17 @@ class SpaceOracle:
 
     # -- space returns -------------------------------------------------------------------------------
 
+    def deleted_entries(self) -> set[tuple[str, int, int]]:
+        """Return the bookie, ledger id and entry id of what is still stored of deleted ledgers."""
+        existing = {ledger.ledger_id for ledger in self.ledgers}
+        return {
+            (bookie.name, *key)
+            for bookie in self._bookies.values()
+            if bookie.server is not None
+            for key in bookie.stored_entries()
+            if key[0] not in existing
+        }
+
     def undeleted_bytes(self, bookie: FiniteBookie, volume: FiniteVolume) -> int:
         """Return the size of what a volume stores of the existing ledgers, including superfluous replicas."""
         here = {each.ledger_id for each in self.ledgers if bookie.volume_of(each.ledger_id) is volume}

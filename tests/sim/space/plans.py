@@ -118,7 +118,12 @@ class _Generator:
         kept, steps = len(self.ledgers), self.spares()
         steps += [self.write(self.entries // 8, 100) for _ in range(self.random.randint(3, 8))]
         deletions = (f"delete {name}" for name in self.ledgers[kept:])
-        return [*steps, "finish", *deletions, *self.workers(), "lose b0"]
+        steps += ["finish", *deletions]
+        repair = [*self.workers(), "lose b0"]
+        if self.one(True, False, False):
+            return [*steps, *repair]
+        move = self.command(self.one("balance", "evacuate b1"))
+        return [*steps, "start_grace", move, "finish", "expect_grace", *repair, "expect_repairs"]
 
     def random_commands(self) -> list[str]:
         steps = [*self.spares(), *self.workers()]

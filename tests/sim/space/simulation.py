@@ -27,6 +27,7 @@ from tests.support.small_disks import SmallDisks
 _BURST_ENTRIES = 4
 _REPAIR_S_MAX = 600  # twice a worker's longest back-off
 _COLLECTION_S_MAX = 1800 + _REPAIR_S_MAX  # two searches for deleted ledgers, and a grace period
+_WITHIN_GRACE_S = 300  # half of the grace period
 _AMPLE_KIB = 256 << 10
 _RESTART_US = 2 * S  # of a killed worker
 
@@ -45,6 +46,8 @@ class SpaceSimulation(Simulation):
         self._application = Process(self.machines, APPLICATION)
         self._workers: dict[Process, str] = {}  # with their rates
         self._faults = deque[str | None]()  # for each of the next entries that are copied
+        self._grace_began_at = 0
+        self._undoable: set[tuple[str, int, int]] = set()
 
     def _await(self, find_problem: Callable[[], str], limit_s: int = _REPAIR_S_MAX) -> None:
         """Let time pass until there is no problem, and fail with it if it stays."""
@@ -164,6 +167,28 @@ class SpaceSimulation(Simulation):
                 self._call(process := bookie.process, collect(bookie))
                 self._wait([process], 600 * S)
                 assert not process.busy, f"I14: the garbage collection of {bookie.name} hangs"
+
+    def do_start_grace(self) -> None:
+        """Let the idle bookies notice the deleted ledgers, which starts their grace periods."""
+        self.do_sleep("30000")
+        for bookie in self.bookies:
+            self._call(bookie.process, bookie.server.collector.collect())
+        self._grace_began_at = self.world.now
+        self.do_sleep("5000")
+        self._undoable = self.space.deleted_entries()
+
+    def do_expect_grace(self) -> None:
+        """Check that the moves since `start_grace` have ended no grace period."""
+        if self.world.now < self._grace_began_at + _WITHIN_GRACE_S * S:
+            self.world.covered["move beside deleted ledgers"] += bool(self._undoable)
+            lost = self._undoable - self.space.deleted_entries()
+            assert not lost, f"I32: a move has ended the grace period of {min(lost)}"
+
+    def do_expect_repairs(self) -> None:
+        """Check that no repair waits for the end of the grace periods."""
+        before = self.space.deleted_entries()
+        self._await(partial(self.space.fitting_repair, self.space.undeleted_bytes), _WITHIN_GRACE_S)
+        self.world.covered["grace period ended for a repair"] += self.space.deleted_entries() < before
 
     def do_abandon_copies(self) -> None:
         """Check that the parts of interrupted copies go, although their ledgers still name a lost bookie."""

@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
+from dataclasses import replace
 from itertools import islice
 from typing import Any
 
@@ -52,7 +53,7 @@ class FakeBookie:
         self.down = False
         self.refuse: BookKeeperError | None = None
         self.copy_limit_bytes: int | None = 1 << 40  # for all that it stores; None: it reports no space
-        self.garbage_bytes = 0
+        self.garbage_bytes = self.deleted_bytes = 0
         self.unread = 0  # bytes that the bookie does not take from its socket
         self.blocks: list[list[int]] = []  # entry ids of every block that arrived
         self.reads: list[list[int]] = []
@@ -260,13 +261,17 @@ class FakeChannel:
             return IdState.REMOVED
         return IdState.REMOVABLE if self._bookie.ledgers.get(ledger_id) else IdState.UNUSED
 
-    async def capacity(self) -> Capacity:
+    async def capacity(self, awaited_bytes: Sequence[int] = ()) -> Capacity:
         await self._reached()
         if (limit := self._bookie.copy_limit_bytes) is None:
             raise RequestTimeoutError("does not report its space")
-        collected = max(0, limit - self._bookie.used_bytes)
+        if awaited_bytes:
+            self._bookie.deleted_bytes = 0
+        unused = max(0, limit - self._bookie.used_bytes)
+        collected = max(0, unused - self._bookie.deleted_bytes)
         left = max(0, collected - self._bookie.garbage_bytes)
-        return Capacity(1 << 41, left, left, (left,), reclaimable_copy_bytes=collected - left)
+        found = Capacity(1 << 41, left, left, (left,), reclaimable_copy_bytes=collected - left)
+        return replace(found, pool_repair_bytes=(unused,)) if self._bookie.deleted_bytes else found
 
     async def list_entries(self, ledger_id: int, identity: bytes | None = None) -> Availability:
         await self._reached()

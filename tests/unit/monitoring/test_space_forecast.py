@@ -10,6 +10,7 @@ from bkctl.cli.shared.health_report import build_report
 from bkctl.formats.disk_parts import Capacity
 from bkctl.metadata.copies import CopyRecords, SpaceClaims
 from bkctl.metadata.drivers.memory import MemoryStore
+from bkctl.monitoring.advice import suggest_command
 from bkctl.monitoring.evidence import why_unknown
 from bkctl.monitoring.poller import ClusterPoller
 from bkctl.monitoring.settings import PollerSettings
@@ -67,6 +68,21 @@ async def test_the_space_of_a_bookie_that_has_the_ledger_does_not_help():
     assert ([each.code for each in report.problems], report.exit_code) == (["SPARE_SPACE_LOW"], 0)
     assert f"bkctl_health_loss_missing_bytes {6 * SIZE}" in prometheus_text(report)
     assert "bkctl_health_absorbs_loss 0" in prometheus_text(report)
+
+
+@pytest.mark.parametrize("is_paused", [False, True])
+async def test_deleted_ledgers_count_as_space_for_repairs_unless_a_pause_keeps_them(is_paused):
+    source = cluster(0, 0, 0, lost=[0])
+    source.spaces[bookie_id(2)] = Space(
+        TIB, TIB // 2, Capacity(TIB, TIB // 2, 0, pool_repair_bytes=(TIB // 4,))
+    )
+    source.underreplication = replace(source.underreplication, deletions_paused=is_paused)
+    snapshot = await snapshot_of(source)
+    found = [each for each in snapshot.problems if each.code == "REPAIRS_LACK_SPACE"]
+    assert len(found) == is_paused
+    for problem in found:
+        assert "deletions are paused" in problem.text
+        assert suggest_command(problem, snapshot) == "bkctl gc resume --deletions"
 
 
 @pytest.mark.parametrize(

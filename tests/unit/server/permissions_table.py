@@ -81,6 +81,11 @@ OPERATIONS = (
         lambda n: (pb.READ_LAC, {"ledgerId": n, "evict": True}),
     ),
     Operation("get bookie info", None, lambda n: (pb.GET_BOOKIE_INFO, {"requested": 3})),
+    Operation(
+        "request the space of deleted ledgers for a repair",
+        None,
+        lambda n: (pb.GET_BOOKIE_INFO, {"capacity": True, "awaitedBytes": [1]}),
+    ),
 )
 
 

@@ -13,6 +13,7 @@ from bkctl.autorecovery.worker.replication_worker import ReplicationWorker
 from bkctl.autorecovery.worker.space_budget import NoSpaceError
 from bkctl.errors import MetadataAccessError, MetadataStoreError, WriteError
 from bkctl.metadata.copies import CopyRecords
+from bkctl.metadata.deletion_pause import set_deletions_paused
 from bkctl.operations import BookKeeperAdmin
 from bkctl.operations.bookies.evacuation import closed_fragments_on
 from bkctl.operations.bookies.rebalance import RebalancePlan, uncollected_bytes
@@ -230,6 +231,23 @@ async def test_a_decommission_leaves_the_space_that_repairs_need(cluster, replic
         await CopyRecords(store.tree, store.root).add(ledger_id, B3, (0, 0), 0)
         refusal = (await admin.plan_decommission(B2)).refusal
     assert "for the repairs of lost bookies" in refusal if replicas == 1 else refusal is None
+
+
+@pytest.mark.parametrize("case", ["lost", "running", "paused", "other target"])
+async def test_deleted_ledgers_yield_only_to_a_repair_without_another_target(cluster, case):
+    ledger_id = await write(cluster)
+    spare = add_spare(cluster, SIZE)
+    spare.deleted_bytes = SIZE
+    add_spare(cluster, SIZE if case == "other target" else 0)
+    async with cluster.client() as client:
+        admin = BookKeeperAdmin.from_client(client)
+        if case != "running":
+            await lose_bookie(cluster, client, B1)
+        await set_deletions_paused(client.metadata.tree, client.metadata.root, case == "paused")
+        fits = case in ("lost", "other target")
+        assert ("the replicas need" not in ((await admin.plan_decommission(B1)).refusal or "")) == fits
+        errors = (await admin.recover_bookies(await admin.plan_recovery(B1))).errors
+    assert (ledger_id not in errors, spare.deleted_bytes) == (fits, 0 if case == "lost" else SIZE)
 
 
 async def test_a_rebalance_counts_only_its_successful_moves_as_garbage(cluster):

@@ -26,7 +26,7 @@ class Target:
         self.left, self.garbage, self.delay_s = [1000, 1000], 0, lambda: 0.01
         self.cluster = FakeCluster(1)
 
-    async def capacity(self):
+    async def capacity(self, _awaited_bytes):
         await asyncio.sleep(self.delay_s())
         found = Capacity(1 << 40, 0, 0, tuple(self.left), (0, 1), reclaimable_copy_bytes=2 * self.garbage)
         await asyncio.sleep(self.delay_s())

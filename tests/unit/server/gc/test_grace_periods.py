@@ -5,8 +5,12 @@ import asyncio
 import pytest
 
 from bkctl.formats import grace_periods
+from bkctl.formats import request_v2 as v2
+from bkctl.formats.pb import wire_pb2 as pb
 from bkctl.metadata.deletion_pause import set_deletions_paused
-from tests.unit.server.gc.filling_world import bookie_on_small_disks, delete, write
+from tests.support.embedded_bookie import KEY, Wire
+from tests.support.small_disks import MIB
+from tests.unit.server.gc.filling_world import bookie_on_small_disks, delete, entry_of, write
 from tests.unit.server.gc_world import ME, described, world
 
 pytestmark = pytest.mark.simulated
@@ -156,3 +160,34 @@ async def test_periods_end_before_an_add_is_rejected(tmp_path):
             await asyncio.sleep(0.1)
             order += sorted({1, 2, 3, 9} - w.held() - set(order))
         assert order == [3, 1, 2]
+
+
+@pytest.mark.slow
+async def test_a_waiting_repair_ends_the_oldest_periods_and_no_more(tmp_path):
+    async with bookie_on_small_disks(tmp_path) as w:
+        await delete_one_by_one(w)
+        w.volumes[0].fill_to(0.9)
+        await asyncio.sleep(12)
+        wire, capacity = await Wire.to(w.server), w.server.capacity()
+        assert capacity.for_repairs().copy_bytes - capacity.copy_bytes == pytest.approx(9 * MIB, rel=0.05)
+        for is_paused, held in (True, {1, 2, 3, 9}), (False, {2, 9}):
+            await pause(w, is_paused)
+            for _ in range(24):
+                await wire.ask_v3(pb.GET_BOOKIE_INFO, capacity=True, awaitedBytes=[4 * MIB])
+                await asyncio.sleep(0.5)
+            assert w.held() == held
+        assert w.server.capacity().copy_bytes >= 4 * MIB
+
+
+@pytest.mark.slow
+async def test_the_adds_of_a_move_end_no_period(tmp_path):
+    async with bookie_on_small_disks(tmp_path) as w:
+        await delete_one_by_one(w)
+        w.volumes[0].fill_to(0.8)
+        await asyncio.sleep(12)
+        await w.create(described([ME]), 4)
+        for entry_id in range(96):  # up to the limit for copies
+            assert (await w.wire.ask(v2.AddRequest(v2.RECOVERY_ADD, KEY, entry_of(4, entry_id)))).rc == 0
+            await w.server.flush()
+            await asyncio.sleep(0.1)
+        assert w.held() == {1, 2, 3, 4, 9}
