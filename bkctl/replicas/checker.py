@@ -9,9 +9,10 @@ Source: upstream LedgerChecker.
 
 import asyncio
 import enum
+import math
 from collections import defaultdict
 from collections.abc import AsyncIterator, Collection, Sequence
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, replace
 from functools import partial
 
@@ -19,6 +20,7 @@ from bkctl.client.bookkeeper import BookKeeper
 from bkctl.client.read.window import DISTANT_S
 from bkctl.client.transport.pool import BookiePool
 from bkctl.errors import (
+    BkctlError,
     BookieHandleNotAvailableError,
     BookKeeperError,
     CorruptDataError,
@@ -37,13 +39,13 @@ from bkctl.replicas.fragments import LedgerFragment, find_missing_fragments
 from bkctl.replicas.reader import ReplicaReader
 from bkctl.replicas.sampling import ReplicaSampler
 from bkctl.runtime import running_time
+from bkctl.runtime.tasks import supervised
 from bkctl.types import BookieId, BookieIndex, EntryId, LedgerId, LedgerMetadata
 
 LIST_TIMEOUT_MS = 600_000  # the upper limit, for the longest ledgers
 GAPS_KEPT_MAX = 100_000  # in the report of one stripe
 _LIST_MS_PER_ENTRY = 0.02  # added to the read timeout; enough for slow and busy bookies
 _REQUESTS_PER_BOOKIE = 4  # with more in flight, the requests to a busy bookie would keep timing out
-_BUSY_TIMEOUT_FACTOR = 8
 _SHORT_LISTS_PER_BOOKIE, _SHORT_LIST_ENTRIES = 64, 1_024  # at a distance, their time is that of the network
 
 
@@ -60,17 +62,13 @@ class Backoff:
         unresponsive_s: How long `check` fails at once for a bookie that did not respond.
         no_list_s: How long no list is requested from a bookie that has never provided one. If it is not 0,
             the checker also applies `list_timeout_ms` itself, because its pool serves ledgers of any length.
-        busy_s: How long a bookie gets a longer timeout after a list was late. It loads the lists of all
-            workers one at a time and after its clients' reads, so a retry would be just as late.
     """
 
     unresponsive_s: float
     no_list_s: float
-    busy_s: float = 0
 
 
 REPEATED_CHECKS = Backoff(unresponsive_s=5.0, no_list_s=600.0)
-REPAIR_CHECKS = replace(REPEATED_CHECKS, busy_s=600.0)
 SINGLE_CHECK = Backoff(unresponsive_s=0, no_list_s=0)
 
 
@@ -155,7 +153,7 @@ class ReplicaLister:
         self._listing: set[BookieId] = set()  # bookies that have provided a list
         self._no_lists: dict[BookieId, tuple[float, _NoList]] = {}  # until when not to request one
         self._silent: dict[BookieId, tuple[float, str]] = {}  # the end of the back-off, and its reason
-        self._busy_until_s: dict[BookieId, float] = {}
+        self._progress_s = defaultdict[BookieId, float](lambda: -math.inf)
         self._turns: defaultdict[BookieId, asyncio.Semaphore] = defaultdict(
             lambda: asyncio.Semaphore(_REQUESTS_PER_BOOKIE)
         )
@@ -222,22 +220,16 @@ class ReplicaLister:
         self, ledger_id: LedgerId, metadata: LedgerMetadata, confirmed: int, bookie_id: BookieId
     ) -> Availability | _NoList:
         """Request a bookie's list of entries. Raises BookKeeperError."""
-        now_s, deadline_s = asyncio.get_running_loop().time(), None
+        now_s = asyncio.get_running_loop().time()
         if (known := self._no_lists.get(bookie_id)) is not None and now_s < known[0]:
             return known[1]
-        if self._backoff.no_list_s:
-            deadline_s = list_timeout_ms(self._read_timeout_ms, confirmed + 1) / 1000
-            if now_s < self._busy_until_s.get(bookie_id, now_s):
-                deadline_s *= _BUSY_TIMEOUT_FACTOR
         try:
-            async with running_time.timeout(deadline_s):
+            async with self._while_progressing(bookie_id, confirmed + 1):
                 listed = await self._lists.channel(bookie_id).list_entries(ledger_id, identity_of(metadata))
         except (*NEGATIVE, DataUnknownError, WriteOnReadOnlyBookieError):  # it lists other ledgers, or will
             raise
         except (TimeoutError, BookKeeperError) as error:
             if bookie_id in self._listing:  # it is only busy or unavailable
-                if isinstance(error, TimeoutError):
-                    self._busy_until_s[bookie_id] = now_s + self._backoff.busy_s
                 raise RequestTimeoutError(f"bookie {bookie_id} does not list its entries now") from None
             no_list = _NoList(str(error))
             self._no_lists[bookie_id] = now_s + self._backoff.no_list_s, no_list
@@ -245,12 +237,37 @@ class ReplicaLister:
         self._listing.add(bookie_id)
         return listed
 
+    @asynccontextmanager
+    async def _while_progressing(self, bookie_id: BookieId, entries: int) -> AsyncIterator[None]:
+        """Raise TimeoutError if the bookie shows no progress during the request for a list.
+
+        A bookie loads the lists of all processes one at a time, and after its clients' reads. Each list that
+        it returns therefore counts as progress. So does any response of a bkctl bookie, because it fails the
+        requests that wait for a stalled disk.
+        """
+        if not self._backoff.no_list_s:
+            yield
+            return
+        clock = asyncio.get_running_loop().time
+        timeout_s = list_timeout_ms(self._read_timeout_ms, entries) / 1000
+
+        async def probe() -> None:
+            while True:
+                await asyncio.sleep(timeout_s / 2)
+                with suppress(BkctlError):
+                    if not (await self._lists.channel(bookie_id).capacity()).is_estimate:
+                        self._progress_s[bookie_id] = clock()
+
+        async with running_time.Timeout(timeout_s, lambda: self._progress_s[bookie_id]), supervised(probe):
+            yield
+        self._progress_s[bookie_id] = clock()
+
 
 class LedgerChecker(ReplicaLister):
     """Compares the replicas of ledgers with their metadata."""
 
     def __init__(
-        self, client: BookKeeper, lists: BookiePool, read_share: float = 0, backoff: Backoff = REPAIR_CHECKS
+        self, client: BookKeeper, lists: BookiePool, read_share: float = 0, backoff: Backoff = REPEATED_CHECKS
     ) -> None:
         """`lists` is a separate pool with a long timeout, so that long lists delay no other request.
 

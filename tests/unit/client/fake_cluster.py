@@ -271,6 +271,7 @@ class FakeChannel:
         collected = max(0, unused - self._bookie.deleted_bytes)
         left = max(0, collected - self._bookie.garbage_bytes)
         found = Capacity(1 << 41, left, left, (left,), reclaimable_copy_bytes=collected - left)
+        found = replace(found, is_estimate=not self._bookie.lists)  # only Apache's bookies provide no lists
         return replace(found, pool_repair_bytes=(unused,)) if self._bookie.deleted_bytes else found
 
     async def list_entries(self, ledger_id: int, identity: bytes | None = None) -> Availability:
