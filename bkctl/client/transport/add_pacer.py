@@ -23,6 +23,7 @@ _PIECES_PER_SHARE = 8
 _PIECE_BYTES_MIN = 8 * 1024
 _UNTRACKED_BYTES = 32 * 1024
 _NEARBY_S, _NEARBY_UNTRACKED_PART = 0.01, 16  # below this latency, that part of the window is added
+_MEASURED_BYTES_MIN = 64 * 1024  # the time of a smaller load is mostly latency
 _STALL_S = 0.5
 _HISTORY_STEP_S, _HISTORY_STEPS = 0.1, 256
 
@@ -175,6 +176,8 @@ class AddPacer:
         self._untracked_bytes, self._untracked_until_s = _UNTRACKED_BYTES, last.sent_s + SIMULTANEOUS_S
         if self._window.least_latency_s < _NEARBY_S:
             self._untracked_bytes += self._window.size // _NEARBY_UNTRACKED_PART
+        if last.load_bytes >= _MEASURED_BYTES_MIN:
+            self._link.rate.note(last.load_bytes, latency_s, now_s)
         s_per_byte = latency_s / (last.load_bytes or 1)
         if is_late or s_per_byte < progress.s_per_byte:
             progress.s_per_byte = s_per_byte

@@ -4,7 +4,7 @@ All connections of a client may share one narrow link, whose queues in the kerne
 visible. A request whose timeout has passed therefore keeps waiting in two cases:
 
 1. Within the last timeout, some connection has made progress with requests that are about as old, or older.
-2. An add that is as old is so large that a narrow link could not have carried it yet.
+2. An add that is as old is so large that the link may not have carried it yet.
 
 Neither applies to the adds of a bookie that is *outpaced*: meanwhile, other bookies have stored adds several
 times faster, which shows that the link is not the cause.
@@ -16,13 +16,15 @@ from collections import deque
 from math import inf
 
 from bkctl.client.transport.downlink import SLOW_FACTOR, Downlink
+from bkctl.runtime.estimate import RateEstimate
 from bkctl.runtime.rate_window import RateWindow, Ticket
 
 PROGRESS_BYTES = 16 * 1024  # receiving less within a timeout is not progress
 QUEUE_S = 0.25  # how long adds may queue on the link, where they delay the pings of the metadata session
 SIMULTANEOUS_S = 0.05  # adds that are sent within this time meet the same conditions
 
-_BYTES_PER_S_MIN = 250_000  # the assumed rate of a link that has not shown its own
+_BYTES_PER_S_MIN = 250_000  # the assumed rate of a link that has not shown a higher one
+_RATE_MARGIN = 8  # the rate may have dropped by this factor since it was measured
 _AS_OLD = 0.1  # in timeouts; a link does not keep the exact order of different connections
 _HANDSHAKE_ROUND_TRIPS = 8  # with a proxy, TLS and authentication
 _WINDOW_BYTES, _WINDOW_BYTES_MIN, _WINDOW_BYTES_MAX = 256 * 1024, 64 * 1024, 1 << 30
@@ -75,6 +77,7 @@ class SharedLink:
 
     Attributes:
         window: The limit on the bytes of all adds in flight.
+        rate: The bytes per second at which single connections have carried large loads.
         downlink: The measurements of the responses.
         connections: The open connections.
         senders: The number of connections that have adds in flight. Each gets an equal share of the window.
@@ -85,6 +88,7 @@ class SharedLink:
         self.window = RateWindow(
             _WINDOW_BYTES, _WINDOW_BYTES_MIN, _WINDOW_BYTES_MAX, queue_s=QUEUE_S, tolerance=1.5
         )
+        self.rate = RateEstimate(_BYTES_PER_S_MIN)
         self.connections: list[Progress] = []
         self.senders = 0
         self.last_cut: tuple[bytes | bytearray, tuple[int, int, int, int]] | None = None
@@ -102,9 +106,10 @@ class SharedLink:
         moved_s = max((c.moved_s for c in self.connections if c.reached_s <= as_old_s), default=-inf)
         if moved_s > max(as_old_s + margin_s, now_s - timeout_s):  # a prompt response shows no queue
             return True
+        bytes_per_s = max(_BYTES_PER_S_MIN, self.rate.per_s(now_s) / _RATE_MARGIN)
         for each in self.connections:
             if each.pieces and (piece := each.pieces[0]).sent_s <= as_old_s:
-                transfer_s = piece.frame_bytes_max * self.senders / _BYTES_PER_S_MIN
+                transfer_s = piece.frame_bytes_max * self.senders / bytes_per_s
                 if now_s < max(moved_s, piece.sent_s) + transfer_s and not self.is_outpaced(each, now_s):
                     return True
         return False

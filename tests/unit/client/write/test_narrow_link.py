@@ -226,6 +226,17 @@ async def test_a_silent_or_slow_bookie_is_replaced_after_one_timeout(
         assert (writer.ensemble_changes, [*writer.metadata.last_segment.ensemble[1:]]) == (1, healthy)
 
 
+@pytest.mark.slow
+async def test_a_large_add_waits_only_as_long_as_the_measured_rate_explains():
+    cluster = DistantCluster(2, 1000, 1)
+    async with cluster.client(add_timeout_ms=2000) as client:
+        writer = await client.create_ledger(**sizes(1, 1, 1))
+        await writer.add(bytes(5 * MB))
+        cluster.bookies[writer.metadata.last_segment.ensemble[0]].silent, started_s = True, now_s()
+        await writer.add(bytes(5 * MB))
+        assert (writer.ensemble_changes, now_s() - started_s < 3) == (1, True)
+
+
 async def test_a_ledger_without_responses_holds_up_no_other():
     cluster = DistantCluster(1, 1000, 1)
     async with cluster.client() as client:
