@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 
+from bkctl.runtime.rate_limiter import RateLimiter
 from bkctl.runtime.tasks import wait_for
 from bkctl.storage.device.directory_io import DirectoryIo
 from bkctl.storage.device.scheduler import IoClass
@@ -27,22 +28,20 @@ class ScrubThrottle:
         self._resumed = resumed
         self._outside_hours = outside_hours
         self._changed = asyncio.Event()
-        self._step_began = 0.0
-        self.bytes_per_s = bytes_per_s
+        self._limiter = RateLimiter(bytes_per_s)
 
     def set_rate(self, bytes_per_s: float) -> None:
-        """Change the rate, and end the current wait."""
-        self.bytes_per_s = bytes_per_s
+        """Change the rate, also for the current wait, and check the hours again."""
+        self._limiter.set_rate(bytes_per_s)
         self._changed.set()
 
     async def begin(self) -> None:
-        """Wait until the scrub is neither paused nor outside its hours, and start timing a step."""
+        """Wait until the scrub is neither paused nor outside its hours."""
         await self._resumed.wait()
         while self._outside_hours():
             self._changed.clear()
             await wait_for(self._changed, _HOURS_POLL_S)
             await self._resumed.wait()
-        self._step_began = asyncio.get_running_loop().time()
 
     @asynccontextmanager
     async def turn(self) -> AsyncIterator[None]:
@@ -55,10 +54,6 @@ class ScrubThrottle:
             await self.begin()
 
     async def charge(self, size_bytes: float) -> None:
-        """End a step that cost `size_bytes`, and wait until the next one may begin."""
-        took_s = asyncio.get_running_loop().time() - self._step_began
-        wait_s = size_bytes / self.bytes_per_s - took_s if self.bytes_per_s else 0
-        if wait_s > 0:
-            self._changed.clear()
-            await wait_for(self._changed, wait_s)
+        """End a step that cost `size_bytes`, and wait until the earlier steps are paid for."""
+        await self._limiter.acquire(size_bytes)
         await self.begin()

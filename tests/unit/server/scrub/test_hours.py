@@ -69,7 +69,7 @@ async def test_a_step_waits_when_the_hours_end():
     steps = throttle.ScrubThrottle(
         DirectoryIo(Scheduler(), lambda: 0), resumed, 1, lambda: 50 < loop.time() - began < 1000
     )
-    await steps.begin()
+    await steps.charge(100)
     await steps.charge(100)
     assert 1000 <= loop.time() - began < 1020
 

@@ -35,7 +35,7 @@ async def test_the_next_step_waits_for_the_rate_the_device_and_a_pause(
     if is_paused:
         loop.call_later(0.2, resumed.clear)
         loop.call_later(30, resumed.set)
-    await throttle.begin()
+    await throttle.charge(1000)
     async with throttle.turn():
         await asyncio.sleep(0.1)
     await throttle.charge(1000)
