@@ -150,24 +150,20 @@ class FragmentCopy:
                 if lacking := await self._without_stored(salvage.found):
                     await self._throttle.take(sum(map(len, lacking.values())))
                     async with self._guard(stored_bytes(len(lacking), sum(map(len, lacking.values())))):
-                        batch.sent()
-                        await self._store(lacking, batch.stored)
+                        with batch.storing():
+                            await self._store(lacking)
             if salvage.absent:
                 await self._require_ledger()
             return salvage
         self._statistics.unreadable_entries += 1
         raise sources.no_replica(entry_ids[0], failed)
 
-    async def _store(
-        self,
-        copies: dict[EntryId, bytes],
-        stored: Callable[[set[EntryId]], None],
-    ) -> None:
+    async def _store(self, copies: dict[EntryId, bytes]) -> None:
         """Write the entries to the target. Raises TargetRejectedError unless all of them are synced."""
         sources, target = self._sources, self._target
         try:
             key = sources.digester.master_key
-            store = partial(self._copier.store, target, sources.ledger_id, key, copies, stored)
+            store = partial(self._copier.store, target, sources.ledger_id, key, copies)
             rejection = await self._statistics.measure_write(copies, store)
         except BookKeeperError as error:
             rejection = error

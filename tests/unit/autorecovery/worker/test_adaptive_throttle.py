@@ -1,78 +1,69 @@
-"""Re-replication backs off for clients, but never stops."""
+"""Re-replication yields to the clients of its target, but never stops."""
 
 import asyncio
-import random
+from statistics import median
 
 import pytest
 
-from bkctl.autorecovery.worker.throttle import WINDOW_BYTES_MIN, AdaptiveThrottle, ReplicationThrottle
+from bkctl.autorecovery.worker.throttle import ReplicationThrottle
+from bkctl.runtime.tasks import cancel
+
+pytestmark = [pytest.mark.instant, pytest.mark.slow]
 
 MIB = 1 << 20
+BATCH_BYTES = MIB // 4
+BYTES_PER_S = 100 * MIB
 
 
-class Bookie:
-    """Answers after `sync_s`, what clients add to that, and the time for the copies under way."""
+class Journal:
+    """Writes in the order of arrival, as that of any bookie does. Clients add `clients_s` to a sync."""
 
-    def __init__(self, sync_s: float, bytes_per_s: float) -> None:
-        self.brake = AdaptiveThrottle()
-        self.now_s, self.clients_s = 0.0, 0.0
-        self._sync_s, self._bytes_per_s = sync_s, bytes_per_s
-        self._random = random.Random(1)
+    def __init__(self):
+        self.clients_s = self._free_at_s = 0
+        self._waits_s = []
 
-    def copy(self, seconds: float) -> float:
-        """Copy for so long, as much as is allowed at a time; returns bytes per second."""
-        copied, began_s = 0.0, self.now_s
-        while self.now_s < began_s + seconds:
-            allowed = self.brake.allowed_bytes
-            took_s = self._sync_s + self.clients_s + allowed / self._bytes_per_s
-            sent_s, self.now_s = self.now_s, self.now_s + took_s * self._random.lognormvariate(0, 0.5)
-            self.brake.record_response(sent_s, self.now_s)
-            copied += allowed
-        return copied / seconds
+    async def _copy(self, throttle, source_s):
+        clock = asyncio.get_running_loop().time
+        while True:
+            async with throttle.batch("target", BATCH_BYTES) as batch:
+                await asyncio.sleep(source_s)
+                wait_s = max(0, self._free_at_s - clock())
+                self._free_at_s = clock() + wait_s + BATCH_BYTES / BYTES_PER_S
+                self._waits_s.append(wait_s)
+                with batch.storing():
+                    await asyncio.sleep(self._free_at_s - clock() + 0.001 + self.clients_s)
 
-
-def test_a_bookie_without_clients_copies_about_as_fast_as_it_can() -> None:
-    assert Bookie(0.001, 200 * MIB).copy(20) > 80 * MIB
-    assert Bookie(0.020, 200 * MIB).copy(20) > 40 * MIB, "a slow disk"
-
-
-def test_replicas_give_way_when_clients_come_and_continue_when_they_have_left() -> None:
-    bookie = Bookie(0.002, 100 * MIB)
-    alone = bookie.copy(10)
-    bookie.clients_s = 0.050
-    bookie.copy(2)
-    assert bookie.brake.allowed_bytes == WINDOW_BYTES_MIN
-    assert bookie.copy(5) > 0.5 * MIB, "they never stop"
-    bookie.clients_s = 0
-    bookie.copy(2)
-    assert bookie.copy(10) > 0.8 * alone
+    async def measure(self, throttles, seconds, source_s=0.001):
+        """Copy with each throttle, and return the copies' share of the bandwidth, and the usual queue."""
+        self._waits_s.clear()
+        copies = [asyncio.create_task(self._copy(each, source_s)) for each in throttles for _ in range(32)]
+        await asyncio.sleep(seconds)
+        await cancel(copies)
+        return len(self._waits_s) * BATCH_BYTES / seconds / BYTES_PER_S, median(self._waits_s)
 
 
-def test_constant_slowness_causes_no_back_off() -> None:
-    bookie = Bookie(0.002, 100 * MIB)
-    bookie.copy(5)
-    bookie.clients_s = 0.050
-    bookie.copy(70)
-    assert bookie.brake.allowed_bytes > MIB
+@pytest.mark.parametrize("workers", [1, 4])
+async def test_copies_use_an_idle_journal_with_a_shorter_queue_than_a_fixed_window(workers):
+    share, queue_s = await Journal().measure([ReplicationThrottle(0) for _ in range(workers)], 3)
+    _, fixed_queue_s = await Journal().measure([ReplicationThrottle(BYTES_PER_S) for _ in range(workers)], 3)
+    assert share > 0.8
+    assert queue_s < fixed_queue_s / 2
 
 
-def test_an_oversized_batch_is_followed_by_a_pause() -> None:
-    brake = AdaptiveThrottle()
-    assert brake.pause_s(MIB, 0.1) == 0
-    brake.record_response(0, 0.001)
-    for step in range(1, 100):
-        brake.record_response(step / 10, step / 10 + 0.09)
-    assert brake.allowed_bytes == WINDOW_BYTES_MIN
-    assert brake.pause_s(WINDOW_BYTES_MIN, 0.1) == 0
-    assert brake.pause_s(4 * WINDOW_BYTES_MIN, 0.1) == pytest.approx(0.3)
+async def test_a_slow_source_does_not_shrink_the_window():
+    share, _ = await Journal().measure([ReplicationThrottle(0)], 3, source_s=0.03)
+    assert share > 0.8
 
 
-@pytest.mark.instant
-async def test_a_slow_source_does_not_lengthen_the_pause_after_a_large_batch() -> None:
-    clock = asyncio.get_running_loop().time
-    async with ReplicationThrottle(0).batch("target", 3 * MIB) as batch:
-        await asyncio.sleep(0.3)
-        batch.sent()
-        await asyncio.sleep(0.01)
-        stored_s = clock()
-    assert clock() - stored_s == pytest.approx(0.02, abs=0.002)
+async def test_copies_yield_to_clients_until_they_leave_or_their_load_is_usual():
+    journal, throttles = Journal(), [ReplicationThrottle(0)]
+
+    async def share(clients_s, seconds):
+        journal.clients_s = clients_s
+        await journal.measure(throttles, seconds)
+        return (await journal.measure(throttles, 1))[0]
+
+    assert await share(0, 1) > 0.8
+    assert 0.02 < await share(0.05, 1) < 0.1
+    assert await share(0, 1) > 0.8
+    assert await share(0.05, 35) > 0.5
