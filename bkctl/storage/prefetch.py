@@ -24,8 +24,11 @@ from bkctl.storage.index.keys import RECORD
 
 AHEAD_BYTES_MAX = HDD_SEEK_BYTES
 
-_SCANNED_COUNT = 1024
-_CURSORS_MAX = 256  # each has up to 24 bytes for every scanned entry
+# A scan of small entries covers more of them, because each scan makes the disk seek away from their piece.
+_SCANNED_COUNT_MIN, _SCANNED_COUNT_MAX = 1024, 8192
+_SCANNED_BYTES = 2 * AHEAD_BYTES_MAX
+_CURSORS_MAX = 256
+_KEPT_COUNT_MAX = _CURSORS_MAX * _SCANNED_COUNT_MIN  # in all cursors, with up to 24 bytes for each entry
 _GAP_BYTES_MAX = 16 << 10  # within a piece
 _SKIPPED_IDS_MAX = 16  # by a sequential reader of a striped ledger
 
@@ -36,12 +39,15 @@ class _Cursor:
     __slots__ = ("advised", "entry_ids", "is_complete", "last_id", "locations", "piece_ends", "record_bytes")
 
     def __init__(self) -> None:
+        self.last_id: int | None = None  # of the previous read
+        self.forget_scan()
+
+    def forget_scan(self) -> None:
         # These are memoryviews, because NumPy would release the GIL for each search.
         self.entry_ids: Sequence[int] = ()
         self.locations: Sequence[int] = ()
         self.piece_ends: Sequence[int] = ()
         self.is_complete = False  # whether the index had no further entries
-        self.last_id: int | None = None  # of the previous read
         self.advised = self.record_bytes = 0
 
     def covers(self, first_id: int, count: int) -> bool:
@@ -112,7 +118,7 @@ class Prefetcher:
         with suppress(OSError, CorruptDataError):  # the read itself reports the error
             ahead = self._follow(cursor, first_id, count, min(ahead_bytes, AHEAD_BYTES_MAX), repairs=repairs)
             if ahead is not None and (
-                cursor.covers(first_id, count) or self._scan(cursor, ledger_id, first_id)
+                cursor.covers(first_id, count) or self._scan(cursor, ledger_id, first_id, ahead > 0)
             ):
                 for piece in cursor.advance(first_id, count, bytes_max, ahead):
                     (self._blocks if repairs else self._reader).prefetch(*piece)
@@ -139,10 +145,13 @@ class Prefetcher:
         # a fast device. That is common, because a client sends consecutive batches to different replicas.
         return None if self._model.is_fast and not repairs else 0
 
-    def _scan(self, cursor: _Cursor, ledger_id: int, first_id: int) -> bool:
+    def _scan(self, cursor: _Cursor, ledger_id: int, first_id: int, is_sequential: bool) -> bool:
         """Find the pieces from `first_id` on, and return whether there are any."""
         keys = entry_key(ledger_id, first_id), entry_key(ledger_id, ID_MAX)
-        packed = self._locations.packed_records(*keys, _SCANNED_COUNT)
+        count = _SCANNED_BYTES // cursor.record_bytes if is_sequential and cursor.record_bytes else 0
+        count = min(max(count, _SCANNED_COUNT_MIN), _SCANNED_COUNT_MAX)
+        self._limit_kept_entries()
+        packed = self._locations.packed_records(*keys, count)
         if not packed or len(packed) % RECORD.itemsize:
             return False
         records = np.frombuffer(packed, RECORD)
@@ -158,5 +167,14 @@ class Prefetcher:
         is_end = (steps <= 0) | (steps > record_bytes * 3 // 2 + _GAP_BYTES_MAX)
         cursor.piece_ends = (np.flatnonzero(np.append(is_end, True)) + 1).data
         cursor.entry_ids, cursor.locations, cursor.record_bytes = entry_ids.data, locations.data, record_bytes
-        cursor.is_complete, cursor.advised = len(records) < _SCANNED_COUNT, 0
+        cursor.is_complete, cursor.advised = len(records) < count, 0
         return True
+
+    def _limit_kept_entries(self) -> None:
+        """Forget the scans of the least recent readers if those of all readers need too much memory."""
+        kept_count = 0
+        with self._lock:
+            for cursor in reversed(self._cursors.values()):
+                kept_count += len(cursor.entry_ids)
+                if kept_count > _KEPT_COUNT_MAX:
+                    cursor.forget_scan()

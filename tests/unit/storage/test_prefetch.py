@@ -14,13 +14,14 @@ from bkctl.storage.prefetch import Prefetcher
 MIB = 1 << 20
 
 
-def layout(record_bytes, counts, stride=1, ahead_count=100, is_fast=False):
+def layout(record_bytes, counts, stride=1, ahead_count=100, is_fast=False, note_scan=lambda _: None):
     """Return a prefetcher for a ledger with pieces of these counts, the pieces, and the disk's requests."""
     pieces = [((number + 1) * 64 * MIB, count * record_bytes) for number, count in enumerate(counts)]
     locations = [at for start, size in pieces for at in range(start, start + size, record_bytes)]
     rows, requests = [(7, number * stride, at) for number, at in enumerate(locations)], []
 
     def scan(first, end, count_max):
+        note_scan(count_max)
         return np.array(
             [row for row in rows if first <= entry_key(*row[:2]) < end][:count_max], RECORD
         ).tobytes()
@@ -55,6 +56,16 @@ def test_a_long_piece_is_loaded_in_steps_ahead_of_its_reader():
         assert MIB // 8 < ahead_bytes < MIB // 2 or sum(requests[-1]) == start + size
     assert sum(size for _, size in requests) == size
     assert len(requests) <= size // (MIB // 4) + 1
+
+
+@pytest.mark.parametrize(("record_bytes", "scans"), [(240, 2), (4096, 5)])
+def test_small_entries_do_not_multiply_the_scans_of_the_index(record_bytes, scans):
+    found = []
+    prefetcher, ((_, size),), requests = layout(record_bytes, [4500], note_scan=found.append)
+    for entry_id in range(0, 4500, 100):
+        prefetcher.prefetch(7, entry_id, 100, MIB, MIB)
+    assert len(found) == scans
+    assert sum(size for _, size in requests) >= size
 
 
 def test_a_random_reader_loads_nothing_beyond_its_entries():
