@@ -33,7 +33,6 @@ from typing import Protocol
 
 from bkctl.formats.small_files import LogMark
 from bkctl.runtime.tasks import cancel
-from bkctl.storage.cache_pacer import CachePacer
 from bkctl.storage.directory_storage import DirectoryStorage
 from bkctl.storage.fs import Fs
 from bkctl.storage.journal.files import write_last_mark
@@ -108,7 +107,6 @@ class Checkpointer:
         self._fs = fs
         self._lock = asyncio.Lock()
         self._appended = [0 for _ in journals]  # `Journal.appended` at the last rotation
-        self._pacer = CachePacer(storage)
         self._unmarked_flushes = 0  # begun since the marks last advanced
 
     @property
@@ -147,19 +145,37 @@ class Checkpointer:
                 resume_writers()
 
         async with self._lock:
+            pacing = asyncio.ensure_future(self._pace_adds(resume_unless_journals_lag))
+            for directory in self._storage.directories:
+                directory.io.set_checkpointing(True)
             try:
-                with self._pacer.pacing(resume_unless_journals_lag):
-                    yield
+                yield
             finally:
+                pacing.cancel()
+                self._apply_limits(lambda: None)
+                for directory in self._storage.directories:
+                    directory.held_bytes = 0  # a flush that has failed holds back no capacity
+                    directory.io.set_checkpointing(False)
                 resume_unless_journals_lag()
             if any(directory.is_flush_due for directory in self._storage.directories):
                 self._wanted.set()  # the limits may have fallen since the last add
             while any(directory.trim_cache() for directory in self._storage.directories):
                 await asyncio.sleep(0)
 
-    def _apply_limits(self, resume_writers: Callable[[], None]) -> None:
-        self._pacer.adjust()
-        if all(directory.can_resume_adds for directory in self._storage.directories):
+    async def _pace_adds(self, resume_writers: Callable[[], None]) -> None:
+        """Poll the progress of the flushes, because a stalled thread reports nothing."""
+        while True:
+            await asyncio.sleep(_DUE_POLL_SECONDS)
+            self._apply_limits(resume_writers, only_if_risen=True)
+
+    def _apply_limits(self, resume_writers: Callable[[], None], *, only_if_risen: bool = False) -> None:
+        """Update the limits of the write caches, and resume the adds if all have free capacity."""
+        now_s, may_resume = asyncio.get_running_loop().time(), not only_if_risen
+        for directory in self._storage.directories:
+            before_bytes = directory.fill_limit_bytes
+            directory.adjust_cache(now_s)
+            may_resume |= directory.fill_limit_bytes > before_bytes
+        if may_resume and all(directory.can_resume_adds for directory in self._storage.directories):
             resume_writers()
 
     async def _rotate_and_flush(self, resume_writers: Callable[[], None]) -> list[LogMark]:

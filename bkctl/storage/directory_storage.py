@@ -123,7 +123,7 @@ class DirectoryStorage(LedgerStates["DirectoryStorage"]):
         self.flush_errors: list[BaseException] = []  # the last two, since a flush succeeded
         self.write_cache_hits = 0  # in entries
         self.held_bytes = 0  # the part of the active cache's capacity that the running flush holds back
-        self.io = DirectoryIo(scheduler or Scheduler(), self.due_ratio)
+        self.io = DirectoryIo(scheduler or Scheduler(), self._backlog)
         self.prefetcher = Prefetcher(files.locations, files.reader, settings.read_ahead_count, self.io.model)
         self.loader = EntryLoader(self, files, settings.read_ahead_count)
         self.flusher = Flusher(self, files)
@@ -320,9 +320,8 @@ class DirectoryStorage(LedgerStates["DirectoryStorage"]):
         """Return whether a flush of entries is unfinished, or another one is already due (event loop)."""
         return self.is_flush_due or (self.flushing is not None and self.flushing.used > 0)
 
-    def due_ratio(self) -> float:
-        """Return the fill of the active write cache, which is 1 when its flush is due (any thread)."""
-        return self.cache_policy.due_ratio(self.active.load_bytes)
+    def _backlog(self) -> float:
+        return self.cache_policy.backlog(self.active.load_bytes)
 
     def rotate(self) -> bool:
         """Freeze all changes so far, and switch to the other write cache (event loop).
@@ -345,8 +344,8 @@ class DirectoryStorage(LedgerStates["DirectoryStorage"]):
         """
         frozen = self._frozen
         if frozen is not None and not frozen.durable:
-            with self.io.flushing() as steps:
-                self.flusher.flush(frozen, steps)
+            with self.io.flushing():
+                self.flusher.flush(frozen, self.io)
 
     def leave_in_journal(self) -> None:
         """Move the replayed entries to the overflow, after their flush has failed (replaying thread)."""

@@ -4,6 +4,7 @@ from collections.abc import Callable, Hashable, Iterable
 from pathlib import Path
 from weakref import WeakValueDictionary
 
+from bkctl.runtime.cpu_limit import find_cpu_limit
 from bkctl.storage.device.identity import device_of
 from bkctl.storage.device.scheduler import STEP_BYTES_MAX, Scheduler
 
@@ -17,6 +18,7 @@ class Devices:
         """Identify the devices of the journals. Blocks."""
         self.added_bytes: Callable[[], int] = lambda: 0
         self._journal_devices = set(map(device_of, journal_directories))
+        self._cpu_limit = find_cpu_limit()
         self._step_bytes_max = step_bytes_max
         self._schedulers = WeakValueDictionary[Hashable, Scheduler]()
 
@@ -26,6 +28,7 @@ class Devices:
         scheduler = Scheduler(
             shares_journal=device in self._journal_devices,
             added_bytes=self._count_added_bytes,
+            throttled_s=self._cpu_limit.throttled_s,
             step_bytes_max=self._step_bytes_max,
         )
         return self._schedulers.setdefault(device, scheduler)

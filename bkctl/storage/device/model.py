@@ -5,6 +5,7 @@ page, measures the first term, and the steps of a flush measure the second. Only
 a cloud volume changes its speed when it runs out of burst credits.
 """
 
+import math
 from collections import deque
 
 from bkctl.runtime.estimate import RateEstimate
@@ -13,7 +14,7 @@ from bkctl.storage.device.speed_class import SpeedClass
 PROBE_BYTES = 4096
 OPERATION_BYTES = 256 << 10  # one operation of a cloud volume, whose limit of IOPS a probe cannot show
 
-_PROBES_MAX = 5
+_PROBES_MAX = 12
 _TRANSFER_SHARE_MIN = 1 / 3  # of a step's duration, in case `operation_s` is too high
 _DURATION_S_MIN = 1e-6
 
@@ -29,9 +30,9 @@ class DeviceModel:
         self.operation_s = 0.0001
         self.bytes_per_s = 500e6
         self.is_fast = True
-        self._speed_class = SpeedClass()
         self._probes_s: deque[float] = deque(maxlen=_PROBES_MAX)
         self._transfers = RateEstimate(0.0)
+        self._speed_class = SpeedClass()
 
     @property
     def is_measured(self) -> bool:
@@ -47,23 +48,26 @@ class DeviceModel:
         return self.operation_s + size_bytes / self.bytes_per_s
 
     def note_sync(
-        self, size_bytes: int, took_s: float, now_s: float, *, was_alone: bool, journal_bytes: float = 0
+        self, size_bytes: int, took_s: float, now_s: float, *, delay_s: float = 0, journal_bytes: float = 0
     ) -> None:
-        """Learn from a sync. Unless it `was_alone`, it may have queued, and only gives a minimum speed.
+        """Learn from a sync, unless `delay_s` explains why it took longer than expected.
 
-        `journal_bytes` is what a journal has written to the same device meanwhile.
+        `delay_s` is the longest time for which a CPU quota may have delayed the sync, or infinity if it may
+        have queued behind other I/O. `journal_bytes` is what a journal has written to the device meanwhile.
         """
-        if not was_alone and took_s > self.duration_s(size_bytes):
-            return
+        if took_s > self.duration_s(size_bytes):
+            took_s -= delay_s
+            if took_s <= self.duration_s(size_bytes):
+                return
         took_s = max(took_s, _DURATION_S_MIN)
         if size_bytes <= PROBE_BYTES or took_s < self.operation_s:
             self._probes_s.append(took_s)
             self.operation_s = min(self._probes_s.copy())  # a busy CPU or a pause only lengthens a sample
         if size_bytes > PROBE_BYTES:
-            transfers = self._transfers
-            transfers.note(size_bytes, max(took_s - self.operation_s, took_s * _TRANSFER_SHARE_MIN), now_s)
+            transfer_s = max(took_s - self.operation_s, took_s * _TRANSFER_SHARE_MIN)
+            self._transfers.note(size_bytes, transfer_s, now_s)
             # An idle device keeps its speed, so the last estimate remains when its samples are forgotten.
-            self.bytes_per_s = transfers.assumed_per_s = transfers.per_s(now_s)
-        if was_alone:
+            self.bytes_per_s = self._transfers.assumed_per_s = self._transfers.per_s(now_s)
+        if delay_s < math.inf:
             self._speed_class.note_sync(size_bytes, took_s, self.operation_s, journal_bytes)
             self.is_fast = self._speed_class.is_fast

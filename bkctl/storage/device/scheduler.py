@@ -10,7 +10,7 @@ page cache or need a hundred seeks.
 Invariants (I30):
 
 - The journal and the flush never wait for a turn.
-- While a flush is late, all other classes together get a third of the time at most.
+- While a flush is late, all other classes together get a quarter of the time at most.
 - No turn waits for the end of another class's or directory's turn, so a hung call cannot block them.
 - A class is held for a bounded time after its last turn, and not at all while nothing else needs the device.
 
@@ -24,6 +24,7 @@ from dataclasses import dataclass
 from typing import NamedTuple
 
 from bkctl.storage.device.model import OPERATION_BYTES, DeviceModel
+from bkctl.storage.device.throttling import Throttling
 
 
 class IoClass(enum.StrEnum):
@@ -63,7 +64,7 @@ FAST_STEP_BYTES = 1 << 20  # beside adds on an SSD, steps of 4 MiB raise their p
 READ_BYTES_MIN, READ_BYTES_MAX = 64 << 10, 1 << 20
 
 _BACKGROUND = IoClass.COMPACTION, IoClass.SCRUB
-_TOTAL_SHARE_MAX, _SHARED_TOTAL_SHARE_MAX = 1 / 3, 1 / 5  # with a journal, adds use the device twice
+_TOTAL_SHARE_MAX = 1 / 4
 _DEBT_WAITS_MAX = 3  # a turn that has met a pause is charged only this many of the longest waits
 _URGENT_PRESSURE = 0.75  # from here on, adds will soon wait for the compaction
 _URGENT_STEP_BYTES = 4 * FAST_STEP_BYTES
@@ -78,48 +79,35 @@ _SHARED_READ_OPERATIONS, _SHARED_READ_S_MIN, _SHARED_READ_S_MAX = 16, 0.02, 0.1
 _STEP_GROWTH = 4
 _READ_GROWTH, _READ_SHRINKAGE = 1.25, 0.5
 
-# A flush should end when the adds that arrive meanwhile amount to this share of the next flush.
-_DUE_RATIO_AT_END = 0.5
-_LAG_MAX = 0.15
-_FLUSH_GRACE_S = 0.1  # a flush that ends sooner is not limited by its disk
+_LATE_BACKLOG = 0.85  # a flush begins with a backlog of 0.75, which falls if it outpaces the adds
+_UNMEASURED_S_MAX = 2.0
 
 
+@dataclass(slots=True, eq=False)
 class DirectoryNeeds:
-    """What one directory needs from its device. Its storage thread updates the state of the flush.
+    """What one directory needs from its device.
 
     Attributes:
-        due_ratio: Returns the fill of the active write cache, which is 1 when its flush is due.
-        flush_began_s: When the last flush began, or infinity if it failed, which more time would not cure.
-        progress: The written share of the running flush, or None.
-        urgent_until_s: Until then, a checkpoint counts as late whatever its progress.
+        backlog: Returns the queued bytes of the write cache, relative to those at which a flush is due.
         is_checkpointing: Whether a flush, or the small syncs that follow it, are in progress.
+        was_late: Whether the backlog has been too large during this checkpoint.
+        flush_ended_s: When the last flush ended, or infinity while one is running.
+        unmeasured_s: The duration of the syncs that have shared the device with turns since the last probe.
         pressure: The garbage collector's pressure, from 0 to 1.
     """
 
-    def __init__(self, due_ratio: Callable[[], float]) -> None:
-        self.due_ratio = due_ratio
-        self.flush_began_s = math.inf
-        self.progress: float | None = None
-        self.urgent_until_s = -math.inf
-        self.is_checkpointing = False
-        self.pressure = 0.0
+    backlog: Callable[[], float]
+    is_checkpointing: bool = False
+    was_late: bool = False
+    flush_ended_s: float = -math.inf
+    unmeasured_s: float = 0.0
+    pressure: float = 0.0
 
-    @property
-    def lag(self) -> float:
-        """How far the flush is behind its schedule, as a share of a flush. It is negative if it is ahead."""
-        progress = self.progress
-        # Without a running flush, the next one may be waiting for the small syncs that end a checkpoint.
-        return self.due_ratio() - (1 - _LAG_MAX if progress is None else _DUE_RATIO_AT_END * progress)
-
-    @property
-    def is_behind(self) -> bool:
-        return self.lag > _LAG_MAX
-
-    def is_late(self, now_s: float) -> bool:
-        """Return whether other classes must yield to the flush."""
-        if now_s < self.urgent_until_s:
-            return self.is_checkpointing or self.is_behind
-        return now_s - self.flush_began_s > _FLUSH_GRACE_S and self.is_behind
+    def check_late(self) -> bool:
+        """Return whether other classes must yield to the flush, which also leaves gaps for measurements."""
+        if self.is_checkpointing and self.backlog() > _LATE_BACKLOG:
+            self.was_late = True  # otherwise the small syncs that end the checkpoint would queue behind reads
+        return self.is_checkpointing and (self.was_late or self.unmeasured_s > _UNMEASURED_S_MAX)
 
 
 @dataclass(slots=True)
@@ -147,7 +135,9 @@ class ClassState:
 
 
 class Scheduler:
-    """The decisions for one device. `added_bytes` returns the size of all adds to the bookie so far.
+    """The decisions for one device.
+
+    `added_bytes` returns the size of all adds to the bookie so far, and `throttled_s` its throttled time.
 
     Only the event loop begins and ends turns. Any thread may call the other methods.
     """
@@ -157,9 +147,11 @@ class Scheduler:
         *,
         shares_journal: bool = False,
         added_bytes: Callable[[], int] = lambda: 0,
+        throttled_s: Callable[[], float] = lambda: 0.0,
         step_bytes_max: int = STEP_BYTES_MAX,
     ) -> None:
         self.model = DeviceModel()
+        self.throttling = Throttling(throttled_s)
         self.shares_journal = shares_journal
         self.added_bytes = added_bytes
         self.directories: list[DirectoryNeeds] = []
@@ -178,6 +170,7 @@ class Scheduler:
         return not is_starving and self._must_yield(state.kind, now_s)
 
     def begin(self, state: ClassState, now_s: float) -> None:
+        self.throttling.note_start(now_s)
         if not state.running:
             state.changed_s = now_s
         state.running += 1
@@ -187,6 +180,7 @@ class Scheduler:
         state.running -= 1
         state.busy_s += now_s - state.changed_s
         state.changed_s = now_s
+        began_s = min(began_s + self.throttling.delay_s(began_s, now_s), now_s)
         took_s = now_s - began_s
         if state.kind in _BACKGROUND:
             self.note_step(took_s, now_s)
@@ -202,16 +196,13 @@ class Scheduler:
     def _share(self, kind: IoClass, now_s: float) -> float:
         """Return the share of a held class. Beside a late flush, all shares together have a limit."""
         share = self._reserved_share(kind)
-        if not self._is_flush_late(now_s):
+        if not self._is_flush_late():
             return share
         recent = (each.kind for each in self.classes.values() if now_s - each.used_s < _HUNG_S)
-        total_max = _SHARED_TOTAL_SHARE_MAX if self.shares_journal else _TOTAL_SHARE_MAX
-        if any(each.due_ratio() >= 1 for each in self.directories):  # the next flush is already due
-            total_max /= 2
-        return share * min(1.0, total_max / sum(map(self._reserved_share, recent)))
+        return share * min(1.0, _TOTAL_SHARE_MAX / sum(map(self._reserved_share, recent)))
 
-    def _is_flush_late(self, now_s: float) -> bool:
-        return any(each.is_late(now_s) for each in self.directories)
+    def _is_flush_late(self) -> bool:
+        return any(each.check_late() for each in self.directories)
 
     def _reserved_share(self, kind: IoClass) -> float:
         """Return the reserved share of a class. That of compactions rises to 1 with the pressure."""
@@ -224,7 +215,7 @@ class Scheduler:
 
     def _must_yield(self, kind: IoClass, now_s: float) -> bool:
         """Return whether something more important than this class needs the device."""
-        if self._is_flush_late(now_s):
+        if self._is_flush_late():
             return True
         # At full pressure, adds wait for the compaction, so its debt to a late flush ends with that flush.
         is_awaited = kind is IoClass.COMPACTION and self._pressure == 1
@@ -241,7 +232,7 @@ class Scheduler:
 
     def _serves_clients(self, now_s: float) -> bool:
         """Return whether background work would compete with clients for the device, or for the CPU."""
-        if self.delays_adds(now_s) or any(each.progress is not None for each in self.directories):
+        if self.delays_adds(now_s):
             return True
         reads = self.classes[IoClass.WARM_READ], self.classes[IoClass.READ]
         return self.model.is_fast and any(
@@ -265,7 +256,7 @@ class Scheduler:
     @property
     def flushes(self) -> int:
         """The number of directories that are flushing."""
-        return sum(each.progress is not None for each in self.directories)
+        return sum(each.flush_ended_s == math.inf for each in self.directories)
 
     def is_quiet_since(self, since_s: float) -> bool:
         """Return whether flushes have had the device to themselves, apart from the journal."""
@@ -273,9 +264,7 @@ class Scheduler:
 
     def is_only_compacting_since(self, since_s: float) -> bool:
         """Return whether one turn of a compaction has had the device to itself, apart from the journal."""
-        if any(
-            each.progress is not None or since_s < each.flush_began_s < math.inf for each in self.directories
-        ):
+        if any(each.flush_ended_s > since_s for each in self.directories):
             return False
         states = self.classes.values()
         return sum(each.running for each in states) <= 1 and all(each.used_s <= since_s for each in states)

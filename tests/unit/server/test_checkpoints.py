@@ -1,6 +1,7 @@
 """Write caches that fill in quick succession share a log mark, which never lags far behind."""
 
 import asyncio
+import time
 from dataclasses import replace
 from pathlib import Path
 
@@ -67,6 +68,6 @@ async def test_a_stalled_cache_grows_unless_its_size_is_set_or_a_disk_lacks_the_
         )
         assert server.bookie.store_replica(7, KEY, entry(7, 0), lambda: None)
         assert directory.rotate()
-        for now_s in (0, 1):
-            directory.adjust_cache(now_s)
+        for tick in range(100):
+            directory.adjust_cache(time.monotonic() + tick / 100)
         assert (directory.active.capacity > 12 << 20) == (scarce is None and cache_mib is None)

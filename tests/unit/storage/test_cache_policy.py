@@ -19,14 +19,17 @@ class Disk:
     bytes_per_s: float
     piece_bytes: int
     is_fast: bool = False
+    is_measured: bool = True
 
 
 class Directory:
     """A write cache whose flush reports its progress after every `step_ticks`."""
 
-    def __init__(self, disk: Disk, bytes_max: int, ledgers: int = 1, step_ticks: int = 1) -> None:
+    def __init__(
+        self, disk: Disk, bytes_max: int, ledgers: int = 1, step_ticks: int = 1, normal_bytes: int = NORMAL
+    ) -> None:
         self.disk, self._ledgers, self._step_ticks = disk, ledgers, step_ticks
-        self.policy = CachePolicy(NORMAL, bytes_max)
+        self.policy = CachePolicy(normal_bytes, bytes_max)
         self.policy.spare_disk_bytes = 1 << 40
         self._ticks = self._active = self._flushing = self._written = self._reported = 0
         self.flushes: list[int] = []
@@ -64,7 +67,7 @@ class Directory:
             self.longest_wait_s = max(self.longest_wait_s, waited_s)
             self.peak = max(self.peak, self._active + self._flushing)
             self.unwritten_max = max(self.unwritten_max, self._active + self._flushing - self._written)
-        assert self.peak <= min(policy.bytes_max, NORMAL + policy.spare_disk_bytes)
+        assert self.peak <= min(policy.bytes_max, policy.normal_bytes + policy.spare_disk_bytes)
 
     def _work(self) -> None:
         if self._flushing:
@@ -116,6 +119,16 @@ def test_a_stall_is_absorbed_and_its_memory_is_returned(disk: Disk, ledgers: int
     assert directory.peak <= 1.1 * before
 
 
+@pytest.mark.parametrize("pause_s", [0.2, 1, 40])
+def test_pauses_of_the_process_are_no_stall_of_the_disk(pause_s: float) -> None:
+    policy, disk = CachePolicy(NORMAL, 1024 * MIB), Disk(500e6, 50_000, is_fast=True)
+    policy.spare_disk_bytes = 1 << 40
+    policy.begin_flush(policy.due_bytes, 1)
+    for number in range(4):
+        policy.update(number * pause_s, disk, 0, 0)
+    assert policy.capacity_bytes == NORMAL // 2
+
+
 def test_a_stall_gathers_no_more_than_a_shutdown_can_flush() -> None:
     directory = Directory(Disk(5e6, 5000), 1024 * MIB)
     directory.run(30, math.inf, stalled=True)
@@ -142,3 +155,21 @@ def test_a_flush_gathers_pieces_that_are_worth_a_seek() -> None:
     directory = Directory(Disk(150e6, 1_200_000), 1024 * MIB, ledgers=200)
     directory.run(20, 50e6)
     assert directory.flushes[-1] / 200 >= directory.disk.piece_bytes
+
+
+@pytest.mark.parametrize(
+    ("disk", "share"),
+    [
+        (Disk(150e6, 1_200_000), 0.37),
+        (Disk(500e6, 50_000, is_fast=True, is_measured=False), 0.37),
+        (Disk(500e6, 50_000, is_fast=True), 0.25),
+    ],
+    ids=["hdd", "unknown", "ssd"],
+)
+def test_a_cache_that_the_operator_has_sized_is_used_unless_the_disk_is_fast(
+    disk: Disk, share: float
+) -> None:
+    directory = Directory(disk, 512 * MIB, ledgers=100, normal_bytes=512 * MIB)
+    directory.run(10, 100e6)
+    assert min(directory.flushes[1:]) == pytest.approx(share * 512 * MIB, rel=0.02)
+    assert directory.refused == 0

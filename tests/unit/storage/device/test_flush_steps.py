@@ -1,4 +1,4 @@
-"""The entry log writer syncs in steps that suit its disk, and pauses only while the write cache allows it."""
+"""The entry log writer syncs in steps that suit its disk."""
 
 import time
 from statistics import mode
@@ -20,15 +20,11 @@ SSD = Speed(iops=10_000, mb_per_s=1000)
 
 class TimedFs(OsFs):
     def __init__(self, loop, speed):
-        self.loop, self.speed, self.steps, self.paused_s = loop, speed, [], 0.0
+        self.loop, self.speed, self.steps = loop, speed, []
 
     def fdatasync(self, fd):
         self.steps.append(self.size(fd) - sum(self.steps))
         self.loop.block(1 / self.speed.iops + self.steps[-1] / self.speed.mb_per_s / 1e6)
-
-    def sleep(self, seconds):
-        self.paused_s += seconds
-        self.loop.block(seconds)
 
 
 @pytest.fixture
@@ -38,59 +34,36 @@ def flush(runner, tmp_path, monkeypatch):
             return int((time.monotonic() - began_s) * adds_mib_per_s * MIB)
 
         fs, began_s = TimedFs(runner.get_loop(), speed), time.monotonic()
-        monkeypatch.setattr(time, "sleep", fs.sleep)
         scheduler = Scheduler(shares_journal=shares_journal, added_bytes=added_bytes)
-        io = DirectoryIo(scheduler, lambda: added_bytes() / size)
+        io = DirectoryIo(scheduler, lambda: 0)
         keys = [entry_key(1, entry_id) for entry_id in range(size // record_bytes)]
         records = [(record_bytes - 4).to_bytes(4) + key.ljust(record_bytes - 4) for key in keys]
         arena, sizes = memoryview(b"".join(reversed(records))), np.full(len(keys), record_bytes)
         writer = EntryLogWriter(tmp_path, fs, log_bytes_max=1 << 30)
         kept = []
         monkeypatch.setattr(writer.page_cache, "keep", lambda _, first, end: kept.append(end - first))
-        with io.flushing() as steps:
+        with io.flushing():
             fs.loop.block(0.001)  # sorting the entries
-            writer.append(arena, np.array(keys, KEY), len(arena) - np.cumsum(sizes), sizes, steps)
+            writer.append(arena, np.array(keys, KEY), len(arena) - np.cumsum(sizes), sizes, io)
         writer.force()
         writer.close()
         assert sum(kept) == 1024 + len(arena)  # the page cache's window learns of each byte once
         fs.is_fast = io.model.is_fast
         assert (tmp_path / "0.log").read_bytes()[1024:] == b"".join(records)
-        fs.took_s = time.monotonic() - began_s
         return fs
 
     return run
 
 
 @pytest.mark.parametrize("record_bytes", [KIB, 16 * KIB, 300 * KIB])
-def test_a_light_load_gets_small_steps_and_leaves_an_ssd_idle_most_of_the_time(flush, record_bytes):
-    disk = flush(SSD, 5, record_bytes=record_bytes)
-    assert mode(disk.steps) == max(256 * KIB, record_bytes)
-    assert disk.paused_s > 0.65 * disk.took_s
-
-
-@pytest.mark.parametrize(("adds_mib_per_s", "step_kib"), [(10, 256), (20, 512), (60, 1024), (200, 1024)])
-def test_steps_grow_with_the_load_and_end_before_the_next_flush_is_due(flush, adds_mib_per_s, step_kib):
-    disk = flush(SSD, adds_mib_per_s)
-    assert mode(disk.steps) == pytest.approx(step_kib * KIB, abs=16 * KIB)
-    assert disk.took_s * adds_mib_per_s < 6
-
-
-def test_the_pauses_of_a_long_flush_are_bounded(flush):
-    assert flush(Speed(10_000, 20), 0.1, size=8 * MIB).paused_s == pytest.approx(0.5)
-
-
-@pytest.mark.parametrize("adds_mib_per_s", [0, 2000], ids=["no adds", "behind"])
-def test_a_flush_that_cannot_help_the_adds_runs_at_full_speed(flush, adds_mib_per_s):
-    disk = flush(SSD, adds_mib_per_s)
-    assert disk.paused_s == 0
-    assert max(disk.steps) >= MIB
+def test_a_flush_beside_a_journal_syncs_small_steps_of_whole_records(flush, record_bytes):
+    assert MIB <= mode(flush(SSD, 5, record_bytes=record_bytes).steps[3:]) < MIB + record_bytes
 
 
 @pytest.mark.parametrize(("speed", "step_mib"), [(HDD, 8), (SSD, 2)], ids=["hdd", "ssd"])
 def test_a_disk_without_a_journal_gets_large_steps_in_its_first_flush(flush, speed, step_mib):
     disk = flush(speed, 20, size=16 * MIB, shares_journal=False)
     assert max(disk.steps) > step_mib * MIB
-    assert disk.paused_s == 0
 
 
 def test_a_slow_disk_gets_large_steps_even_if_its_syncs_look_cheap(flush):
@@ -104,11 +77,13 @@ def test_the_writes_of_a_journal_count_towards_the_speed_of_its_own_disk(flush, 
 
 
 @pytest.mark.parametrize(("mb_per_s", "is_fast"), [(125, False), (400, True)])
-def test_directories_that_always_flush_together_learn_the_speed_of_their_device(mb_per_s, is_fast):
+def test_directories_that_always_flush_together_learn_the_speed_of_their_device(runner, mb_per_s, is_fast):
     scheduler, round_s = Scheduler(), 2 * MIB / mb_per_s / 1e6
     first, second = (DirectoryIo(scheduler, lambda: 0) for _ in range(2))
-    with first.flushing() as steps, second.flushing():
-        for number in range(20):
-            steps.note_sync(MIB, number * round_s, (number + 1) * round_s)
+    with first.flushing(), second.flushing():
+        for _ in range(20):
+            began_s = time.monotonic()
+            runner.get_loop().block(round_s)
+            first.note_flush_sync(MIB, began_s)
     assert scheduler.model.is_fast == is_fast
     assert scheduler.model.bytes_per_s == pytest.approx(mb_per_s * 1e6, rel=0.1)

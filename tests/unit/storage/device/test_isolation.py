@@ -1,5 +1,6 @@
 """I30: no other work delays adds, every class progresses, and the write cache stays within its budget."""
 
+import asyncio
 import random
 
 import pytest
@@ -14,6 +15,7 @@ from tests.unit.storage.device.world import MIB, Load, World
 
 ADD_TIMEOUT_S = 5  # that of the Java client
 SETTLING_S, SETTLED_S = 12, 8
+SSD = Speed(iops=20_000, mb_per_s=1000, latency_ms=0.1)
 
 
 def random_speed(rng, rotates):
@@ -63,11 +65,77 @@ async def test_adds_are_isolated_from_any_load_on_a_disk_whose_speed_changes(see
             assert world.worst[load.kind] <= RESERVATIONS[load.kind].wait_s_max + 2, case
 
 
+async def disturb(world, rng):
+    """Pause the process a few times, and give it a CPU quota."""
+    for _ in range(rng.randint(1, 3)):
+        await asyncio.sleep(rng.uniform(0, 2))
+        world.pause(rng.choice([0.3, 2, 15, 40]))
+    await world.throttle(rng.uniform(2, 10), cpus=rng.choice([0.2, 0.5]), period_s=rng.choice([0.1, 0.2]))
+
+
+@pytest.mark.slow
+@sweep("seed", range(24))
+async def test_pauses_and_a_cpu_quota_make_no_add_wait_and_leave_no_trace_after_a_minute(seed):
+    async def run(*, is_disturbed):
+        world = World(speed, shares_journal=shares_journal)
+        world.add_rate = add_rate
+        world.start(load)
+        await world.observe(SETTLING_S)
+        if is_disturbed:
+            world.worst.clear()
+            await disturb(world, rng)
+            assert world.worst["cache wait"] == 0, case
+            await world.observe(60)
+            assert world.worst["cache wait"] == 0, case
+        shares = await world.observe(20)
+        world.stop()
+        return world, shares[load.kind]
+
+    rng = random.Random(seed)
+    speed = rng.choice([random_speed(rng, rotates=True), random_speed(rng, rotates=False), SSD])
+    shares_journal = not speed.rotates and rng.random() < 0.5
+    add_rate = min(speed.mb_per_s, 250) * 1e6 * rng.choice([0.05, 0.2])
+    load = random_load(rng, rng.choice([*RESERVATIONS]))
+    case = repr((speed, shares_journal, add_rate, load))
+    calm, calm_share = await run(is_disturbed=False)
+    disturbed, share = await run(is_disturbed=True)
+    assert disturbed.worst["cache wait"] == 0, case
+    assert disturbed.worst["journal wait"] <= 2 * calm.worst["journal wait"] + 0.01, case
+    assert disturbed.io.model.is_fast == calm.io.model.is_fast, case
+    assert share >= 0.8 * calm_share, case
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("speed", [SSD, HDD], ids=["ssd", "hdd"])
+@pytest.mark.parametrize("cpus", [0.2, 0.5])
+async def test_a_cpu_quota_changes_neither_the_speed_of_a_device_nor_the_size_of_its_cache(speed, cpus):
+    world = World(speed, ledgers=1)
+    world.add_rate, model = 30e6, world.io.model
+    await world.observe(10)
+    calm_bytes = world.worst["memory"]
+    await world.throttle(30, cpus)
+    assert model.is_fast == (speed is SSD)
+    assert model.bytes_per_s == pytest.approx(speed.mb_per_s * 1e6, rel=0.2)
+    assert world.worst["memory"] <= 1.2 * calm_bytes
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("speed", [SSD, CLOUD], ids=["ssd", "cloud"])
+async def test_a_class_is_charged_for_its_turns_but_not_for_a_cpu_quota(speed):
+    world = World(speed, shares_journal=True)
+    world.add_rate = 1e6
+    world.start(Load(IoClass.COMPACTION))
+    calm_share = (await world.observe(5))[IoClass.COMPACTION]
+    world.disk.busy_s.clear()
+    await world.throttle(10, cpus=0.25)
+    assert 0.25 * calm_share <= world.disk.busy_s[IoClass.COMPACTION] / 10 <= 2 * calm_share
+
+
 @pytest.mark.parametrize("kind", RESERVATIONS)
 async def test_an_idle_disk_holds_nothing_back(kind):
     world = World(HDD)
     world.add_rate = 1000  # which needs only the journal's disk
-    world.io.model.note_sync(4096, 0.008, 0, was_alone=True)
+    world.io.model.note_sync(4096, 0.008, 0)
     world.start(Load(kind, clients=2))
     assert (await world.observe(2))[kind] > 0.99
     assert world.io.usage().classes[kind].held_s == 0

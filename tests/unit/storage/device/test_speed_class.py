@@ -13,7 +13,7 @@ def classes(model, syncs):
     """Return `is_fast` after each of the (size, duration, journal's bytes) samples."""
     found = []
     for size_bytes, took_s, journal_bytes in syncs:
-        model.note_sync(size_bytes, took_s, 0, was_alone=True, journal_bytes=journal_bytes)
+        model.note_sync(size_bytes, took_s, 0, journal_bytes=journal_bytes)
         found.append(model.is_fast)
     return found
 

@@ -1,6 +1,7 @@
 """Turns are never lost, and a directory that hangs does not block the others on its device."""
 
 import asyncio
+from itertools import count
 
 import pytest
 
@@ -48,18 +49,24 @@ async def test_hung_reads_soon_stop_holding_another_directory():
     assert await take_turns(other, IoClass.REPAIR, 5) == 0
 
 
-async def test_a_late_flush_holds_cold_reads_until_it_fails():
-    async def flush():
-        with io.flushing():
-            await asyncio.sleep(1)
-            assert await take_turns(io, IoClass.READ, 5) == pytest.approx(4 * 0.05, rel=0.1)
-            assert await take_turns(io, IoClass.WARM_READ, 5, seconds=0.0001) == 0
-            raise OSError("the disk is full")
-
+async def test_a_late_flush_holds_cold_reads_until_its_checkpoint_ends():
     io = DirectoryIo(Scheduler(), lambda: 2)
-    with pytest.raises(OSError, match="full"):
-        await flush()
+    io.set_checkpointing(True)
+    await asyncio.sleep(1)
+    assert await take_turns(io, IoClass.READ, 5) == pytest.approx(4 * 0.03, rel=0.1)
+    assert await take_turns(io, IoClass.WARM_READ, 5, seconds=0.0001) == 0
+    io.set_checkpointing(False)
     assert await take_turns(io, IoClass.READ, 5) == 0
+
+
+async def test_the_held_time_includes_the_delay_of_a_timer():
+    io, loop = (
+        DirectoryIo(Scheduler(shares_journal=True, added_bytes=count().__next__), lambda: 0),
+        asyncio.get_running_loop(),
+    )
+    await take_turns(io, IoClass.SCRUB)
+    loop.call_later(0.005, loop.block, 2)
+    assert await take_turns(io, IoClass.SCRUB) == pytest.approx(2, abs=0.02)
 
 
 def test_the_directories_of_one_device_share_a_scheduler(tmp_path):
@@ -82,11 +89,11 @@ def test_a_compaction_beside_adds_hurries_only_at_full_pressure(pressure, expect
 @pytest.mark.parametrize(("pressure", "is_held"), [(0.9, True), (1, False)])
 def test_at_full_pressure_a_compaction_is_held_only_while_a_flush_is_late(pressure, is_held):
     scheduler, needs = Scheduler(shares_journal=True, added_bytes=lambda: 1), DirectoryNeeds(lambda: 2)
-    needs.pressure, needs.flush_began_s = pressure, 0
+    needs.pressure, needs.is_checkpointing = pressure, True
     scheduler.directories.append(needs)
     compactions = scheduler.classes[IoClass.COMPACTION]
     scheduler.begin(compactions, 1)
     scheduler.end(compactions, 1, 1.1)
     assert scheduler.is_held(compactions, 1.2)
-    needs.due_ratio = lambda: 0
+    needs.is_checkpointing = False
     assert scheduler.is_held(compactions, 1.2) is is_held

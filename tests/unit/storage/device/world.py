@@ -53,8 +53,13 @@ class World:
         self._added = self._active = self._flushing = self._flushed = 0
         self._policy = CachePolicy(min(24 * MIB, cache_bytes), cache_bytes)
         self._policy.spare_disk_bytes = 1 << 40
-        self.scheduler = Scheduler(shares_journal=shares_journal, added_bytes=lambda: self._added)
-        self.io = DirectoryIo(self.scheduler, lambda: self._policy.due_ratio(self._active))
+        self._throttled_s = 0.0
+        self.scheduler = Scheduler(
+            shares_journal=shares_journal,
+            added_bytes=lambda: self._added,
+            throttled_s=lambda: self._throttled_s,
+        )
+        self.io = DirectoryIo(self.scheduler, lambda: self._policy.backlog(self._active))
         self._served_s = {}
         self._due, self._unsynced = asyncio.Event(), asyncio.Event()
         self._tasks = [asyncio.create_task(each()) for each in (self._add, self._journal, self._checkpoint)]
@@ -63,6 +68,10 @@ class World:
         self._served_s[load.kind] = time.monotonic()
         self._tasks += [asyncio.create_task(self._read(load)) for _ in range(load.clients)]
 
+    def stop(self):
+        for task in self._tasks:
+            task.cancel()
+
     async def observe(self, seconds):
         """Let time pass, and return the share of the disk that each user has had."""
         self.worst.clear()
@@ -70,6 +79,17 @@ class World:
         for ended in (await asyncio.wait(self._tasks, timeout=seconds))[0]:
             ended.result()
         return Counter({user: busy_s / seconds for user, busy_s in self.disk.busy_s.items()})
+
+    async def throttle(self, seconds, cpus, period_s=0.1):
+        """Run the process for only a share of each period, as a CPU quota does. The disk continues."""
+        for _ in range(round(seconds / period_s)):
+            await asyncio.sleep(cpus * period_s)
+            self.pause((1 - cpus) * period_s)
+            self._throttled_s += (1 - cpus) * period_s
+
+    def pause(self, seconds):
+        """Stop the process. Its clients send nothing meanwhile."""
+        asyncio.get_running_loop().block(seconds)
 
     def _note(self, figure, value):
         self.worst[figure] = max(self.worst[figure], value)
@@ -117,23 +137,22 @@ class World:
             self._flushing, self._active = self._active, 0
             self._policy.begin_flush(self._flushing, self._ledgers)
             self._update()
-            with self.io.flushing() as steps:
+            with self.io.flushing():
                 while self._flushed < self._flushing:
-                    await self._flush_step(steps)
+                    await self._flush_step()
             self._flushing = self._flushed = 0
             self._policy.end_flush(self._active)
             for _ in range(_CHECKPOINT_SYNCS):
                 await self.disk.serve(IoClass.FLUSH, PROBE_BYTES)
             self.io.set_checkpointing(False)
 
-    async def _flush_step(self, steps):
-        step = steps.next_step(self._flushed / self._flushing, time.monotonic())
-        await asyncio.sleep(step.pause_s)
-        step_bytes = min(step.size_bytes, self._flushing - self._flushed)
-        for size_bytes in [PROBE_BYTES] * step.probes + [step_bytes]:
+    async def _flush_step(self):
+        step_bytes, probes = self.io.next_flush_step()
+        step_bytes = min(step_bytes, self._flushing - self._flushed)
+        for size_bytes in [PROBE_BYTES] * probes + [step_bytes]:
             began_s = time.monotonic()
             await self.disk.serve(IoClass.FLUSH, size_bytes)
-            steps.note_sync(size_bytes, began_s, time.monotonic())
+            self.io.note_flush_sync(size_bytes, began_s)
         self._flushed += step_bytes
 
     async def _read(self, load):
