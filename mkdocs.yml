@@ -100,6 +100,7 @@ nav:
       - internals/connections.md
       - internals/storage.md
       - internals/io-scheduler.md
+      - internals/limiters.md
       - internals/disks.md
       - internals/safety-records.md
       - internals/life-cycle.md
