@@ -170,6 +170,7 @@ async def open_disks(context: BookieContext, checked: CheckedDisks) -> OpenDisks
 def _open_directories(context: BookieContext, checked: CheckedDisks) -> DirectorySet:
     settings, environment = context.settings, context.environment
     storage = environment.new_storage(storage_settings(settings, context.budget))
+    storage.devices.cpu_limit = environment.cpu_limit()
     record = open_storage(storage, settings, checked.plan.record, checked.lost)
     context.close_on_exit(storage.close)
     access = DiskAccess(environment.fs, storage, context.threads, checked.monitor, checked.locks)
