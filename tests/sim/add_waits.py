@@ -33,7 +33,7 @@ _CPU_SHARE_MAX = 0.1  # that the adds need, so that they alone overload no quota
 
 @dataclass(frozen=True)
 class Disturbance:
-    """After `calm_s`, the process gets this share of the CPU for `duration_s`. With 0, it is paused."""
+    """A CPU quota that begins after `calm_s`. With a share of 0, the process is paused."""
 
     calm_s: float
     duration_s: float
@@ -42,7 +42,7 @@ class Disturbance:
 
 @dataclass(frozen=True)
 class Plan:
-    """`filled_share` of the disk is permanently taken, and the ledgers of the load take `live_share`."""
+    """A disk and its load. Other files take `filled_share` of it, and live ledgers take `live_share`."""
 
     seed: int
     disk_bytes: int

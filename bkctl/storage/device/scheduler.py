@@ -67,7 +67,7 @@ _BACKGROUND = IoClass.COMPACTION, IoClass.SCRUB
 _TOTAL_SHARE_MAX = 1 / 4
 _DEBT_WAITS_MAX = 3  # a turn that has met a pause is charged only this many of the longest waits
 _URGENT_PRESSURE = 0.75  # from here on, adds will soon wait for the compaction
-_URGENT_STEP_BYTES = 4 * FAST_STEP_BYTES
+_URGENT_STEP_BYTES = 4 * FAST_STEP_BYTES  # at full pressure, adds would wait longer for space than for a step
 _ANTICIPATION_S = 0.05  # a client sends its next read within this time
 _ADDS_ACTIVE_S = 0.5
 _HUNG_S = 5.0  # turns that have made no progress for so long no longer hold other classes
@@ -276,8 +276,11 @@ class Scheduler:
         model = self.model
         if not self.delays_journal(now_s):
             piece_bytes = model.piece_bytes if model.is_fast else max(model.piece_bytes, OPERATION_BYTES)
-            efficient_bytes = max(_STEP_OPERATIONS * piece_bytes, FAST_STEP_BYTES)
+            least_bytes = _URGENT_STEP_BYTES if self._pressure == 1 else FAST_STEP_BYTES
+            efficient_bytes = max(_STEP_OPERATIONS * piece_bytes, least_bytes)
             size_bytes = min(efficient_bytes, _TURN_S_MAX * model.bytes_per_s)
+        elif self._pressure == 1:
+            size_bytes = min(_URGENT_STEP_BYTES, _SHARED_STEP_S_MAX * model.bytes_per_s)
         elif model.is_fast:
             size_bytes = FAST_STEP_BYTES
         else:
@@ -289,13 +292,9 @@ class Scheduler:
     def turn_bytes(self, now_s: float) -> int:
         """Return the size of a background step, which is also small if it competes with adds for the CPU."""
         size_bytes = self.step_bytes(now_s)
-        if self.model.is_fast and self._pressure == 1:  # adds would wait longer for space than for a step
-            return int(
-                max(size_bytes, min(_URGENT_STEP_BYTES, self._observed_bytes_max, self._step_bytes_max))
-            )
-        return (
-            min(size_bytes, FAST_STEP_BYTES) if self.model.is_fast and self.delays_adds(now_s) else size_bytes
-        )
+        if self.model.is_fast and not self.may_hurry(now_s):
+            return min(size_bytes, FAST_STEP_BYTES)
+        return size_bytes
 
     def note_step(self, took_s: float, now_s: float) -> None:
         """Shorten the steps if one took far too long, because the model lags behind a change of speed."""

@@ -86,6 +86,14 @@ def test_a_compaction_beside_adds_hurries_only_at_full_pressure(pressure, expect
     assert (scheduler.may_hurry(0), scheduler.turn_bytes(0)) == expected
 
 
+@pytest.mark.parametrize(("pressure", "size_bytes"), [(0.9, 256 << 10), (1, 3_000_000)])
+def test_steps_beside_a_journal_on_a_slow_device_last_50_ms_at_full_pressure(pressure, size_bytes):
+    scheduler = Scheduler(shares_journal=True, added_bytes=lambda: 1)
+    scheduler.model.is_fast, scheduler.model.bytes_per_s = False, 60e6
+    DirectoryIo(scheduler, lambda: 0).set_pressure(pressure)
+    assert scheduler.step_bytes(0) == scheduler.turn_bytes(0) == size_bytes
+
+
 @pytest.mark.parametrize(("pressure", "is_held"), [(0.9, True), (1, False)])
 def test_at_full_pressure_a_compaction_is_held_only_while_a_flush_is_late(pressure, is_held):
     scheduler, needs = Scheduler(shares_journal=True, added_bytes=lambda: 1), DirectoryNeeds(lambda: 2)
