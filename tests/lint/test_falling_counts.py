@@ -13,7 +13,7 @@ import pytest
 ROOT = Path(__file__).parents[2]
 
 # Lower a number when its test asks for that, and never raise it.
-PRIVATE_PATCHES = 227
+PRIVATE_PATCHES = 222
 IMPORTS_IN_FUNCTIONS = 370
 
 _PRIVATE = re.compile(r"(?:^|\.)_(?!_\w+__\b)\w")
