@@ -74,7 +74,7 @@ def serve_reads(
     batch_bytes_max: int,
     directories: tuple[_DirectoryT, ...],
     /,
-) -> tuple[int, bytes, int, int, int, dict[_DirectoryT, list[bytes]], int]:
+) -> tuple[int, bytes, int, int, dict[_DirectoryT, list[bytes]], int]:
     """Respond to the run of plain reads at `position` from the write caches and the read caches.
 
     It must run on the event loop, makes no system call, and holds the GIL throughout. Ledger N belongs to
@@ -82,8 +82,8 @@ def serve_reads(
 
     Returns:
         In order: the position after the run; the response frames; the number of entries in them; their size;
-        how many of them came from a read cache; the reads that need the disk, by directory; and 1 if a limit
-        of one call ended the run, or else 0. A read is opaque, except that it starts with its frame.
+        the reads that need the disk, by directory; and 1 if a limit of one call ended the run, or else 0. A
+        read is opaque, except that it starts with its frame.
 
     Raises:
         ValueError: The range is outside the buffer, or a record is outside its write cache.

@@ -25,7 +25,6 @@ typedef struct {
     LedgerState *ledger;
     int64_t ledger_id;
     Py_ssize_t write_cache_hits; /* not yet added to the directory's counter */
-    Py_ssize_t read_cache_hits;
 } Source;
 
 /* Return an attribute, which must have this type unless that is NULL. Return NULL on this or an earlier error. */
@@ -153,7 +152,6 @@ static Verdict serve(Source *source, Read *read, int version2, Responses *respon
     add_response(responses, read, records, count);
     for (int n = 0; n < count; n++) {
         source->write_cache_hits += unflushed[n];
-        source->read_cache_hits += !unflushed[n];
         source->read_cache->hits += !unflushed[n];
     }
     return SERVED;
@@ -223,7 +221,7 @@ PyObject *serve_reads(PyObject *module, PyObject *arguments)
     PyObject *frames = PyErr_Occurred() ? NULL : PyBytes_FromStringAndSize(NULL, responses.size_bytes), *result = NULL;
     if (frames) {
         copy_responses(&responses, PyBytes_AsString(frames));
-        result = Py_BuildValue("nNnnnNi", position, frames, responses.entries, responses.entry_bytes, source.read_cache_hits,
+        result = Py_BuildValue("nNnnNi", position, frames, responses.entries, responses.entry_bytes,
                                group_by_directory(source.directories, misses, missed), interrupted);
     }
     Py_XDECREF(source.held);

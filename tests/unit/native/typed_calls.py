@@ -14,7 +14,7 @@ def call_serve_reads(buffer: bytearray, directory: DirectoryStorage) -> None:
     serve = extension.serve_reads
     assert serve is not None
     served = serve(buffer, 0, 1, True, 1, (directory,))
-    assert_type(served, tuple[int, bytes, int, int, int, dict[DirectoryStorage, list[bytes]], int])
+    assert_type(served, tuple[int, bytes, int, int, dict[DirectoryStorage, list[bytes]], int])
     serve(buffer, 0, 1, True, (directory,))  # type: ignore[call-arg, arg-type]
     serve(buffer, 0, 1, True, 1, [directory])  # type: ignore[arg-type]
     serve(buffer, 0, 1, True, 1, (directory.active,))  # type: ignore[type-var]

@@ -44,7 +44,7 @@ def disk(tmp_path):
 def missed(disk, *requests):
     frames = b"".join(request.encode() for request in requests)
     served = native.compiled.serve_reads(frames, 0, len(frames), True, MIB, disk.storage.directories)
-    return served[5][disk.directory]
+    return served[4][disk.directory]
 
 
 def run(disk, fetch):

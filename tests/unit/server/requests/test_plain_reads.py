@@ -323,7 +323,7 @@ def disk(tmp_path):
 def serve(disk, frames, *, version2=True):
     """Return the responses from memory, and the missed reads."""
     served = native.compiled.serve_reads(frames, 0, len(frames), version2, MIB, disk.storage.directories)
-    return served[1], served[5].get(disk.directory, [])
+    return served[1], served[4].get(disk.directory, [])
 
 
 @pytest.mark.parametrize("ids", [(0, 0), (127, 128), (ID_MAX - 1, ID_MAX - 5000)])
