@@ -18,6 +18,7 @@ import argparse
 import asyncio
 import contextlib
 import os
+import signal
 import subprocess
 import tempfile
 import time
@@ -208,6 +209,7 @@ def main() -> None:
         parser.error("only root may mount the volumes")
     if options.memory_mib and options.file_system == "tmpfs":
         parser.error("--memory-mib needs --file-system ext4, because a tmpfs counts as memory")
+    signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that mounts and cgroups are removed
     apache, began = resolve(), time.monotonic()
     print("| Bookie | Live data | Failed adds | Rewritten | Written | p99 of adds | Longest add |")
     print("|---|---:|---:|---:|---:|---:|---:|")
