@@ -263,6 +263,9 @@ def test_a_bulk_writer_returns_to_the_event_loop_and_its_adds_still_share_commit
             assert (await response(wire), control.polled) == ((1, 0), 0)
             await control.end_interval(0)
             assert control.server.bookie.holds_appends
+            control.wanted = False
+            await control.end_interval(0)
+            assert not control.server.bookie.holds_appends
 
     runner.run(scenario())
 
