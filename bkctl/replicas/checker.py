@@ -243,7 +243,7 @@ class ReplicaLister:
 
         A bookie loads the lists of all processes one at a time, and after its clients' reads. Each list that
         it returns therefore counts as progress. So does any response of a bkctl bookie, because it fails the
-        requests that wait for a stalled disk.
+        requests that wait for a stalled disk or journal.
         """
         if not self._backoff.no_list_s:
             yield

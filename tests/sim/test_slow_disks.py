@@ -8,7 +8,7 @@ from unittest.mock import patch
 import pytest
 
 from bkctl.client.bookkeeper import BookKeeper
-from bkctl.errors import MetadataUnreachableError
+from bkctl.errors import MetadataUnreachableError, TooManyRequestsError
 from bkctl.formats.entry import Digester
 from bkctl.metadata.registration import RegistrationManager
 from bkctl.metadata.store import MetadataStore
@@ -136,6 +136,22 @@ def test_a_bookie_with_a_stuck_journal_leaves_the_writable_list_and_returns(clus
     cluster.run(2)
     assert cluster.reported("JOURNAL_STUCK") == cluster.reported("DISK_SLOW") == {}
     assert cluster.call(write()) == 0
+
+
+def test_an_entry_list_fails_while_the_journal_hangs_and_counts_as_no_queued_read(cluster):
+    async def list_entries():
+        client = await BookKeeper.connect(URI, read_timeout_ms=600_000)
+        channel = client.pool.channel(cluster.servers[1].bookie_id)
+        with pytest.raises(TooManyRequestsError):
+            await channel.list_entries(99)
+
+    cluster.run(2)
+    cluster.journals[1].hung = True
+    cluster.run(1)
+    began_at, server, queued = cluster.world.now, cluster.servers[1], []
+    cluster.world.after(5 * S, lambda: queued.append(server.listener.oldest_reads_ns()))
+    cluster.call(list_entries())
+    assert (queued, (cluster.world.now - began_at) // S) == ([{}], 10)
 
 
 def test_the_mode_is_published_after_a_metadata_outage_while_the_disk_check_hangs(cluster):

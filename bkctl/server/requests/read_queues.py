@@ -57,9 +57,12 @@ class _Access:
 
 @dataclass(slots=True)
 class _Queued:
-    """The arrival times of one peer's reads that wait for one directory on this path."""
+    """The arrival times of one peer's reads that wait for one directory on this path.
 
-    since_ns: deque[int] = field(default_factory=deque)
+    An entry list has none, because it is held back on purpose, and also waits for the journal.
+    """
+
+    since_ns: deque[int | None] = field(default_factory=deque)
     shrunk: asyncio.Event = field(default_factory=asyncio.Event)
 
 
@@ -104,7 +107,9 @@ class ReadQueues:
 
     def waiting_since_ns(self) -> Iterator[tuple[ReadPeer, DirectoryStorage, int]]:
         """Yield the arrival time of the oldest read of each queue, assuming that reads end in order."""
-        return ((*key, each.since_ns[0]) for key, each in self._queued.items())
+        for key, each in self._queued.items():
+            if (since_ns := each.since_ns[0]) is not None:
+                yield *key, since_ns
 
     @property
     def blocked_peers(self) -> int:
@@ -116,10 +121,12 @@ class ReadQueues:
         # Any error of a fencing read can make Pulsar rewind a subscription.
         return kind is not IoClass.RECOVERY and self.backlog.rejects(peer, directory)
 
-    def _note_queued(self, peer: ReadPeer, directory: DirectoryStorage, kind: IoClass) -> None:
+    def _note_queued(
+        self, peer: ReadPeer, directory: DirectoryStorage, kind: IoClass, *, is_list: bool = False
+    ) -> None:
         if (peer, directory) not in self._queued:
             self._queued[peer, directory] = _Queued()
-        self._queued[peer, directory].since_ns.append(self._bookie.statistics.now_ns())
+        self._queued[peer, directory].since_ns.append(None if is_list else self._bookie.statistics.now_ns())
         if kind is not IoClass.RECOVERY:
             self.backlog.add(peer, directory, _READ_BYTES)
         else:
@@ -248,7 +255,8 @@ class ReadQueues:
                     continue
                 found = await load(expected_bytes)
             except _NeedsDiskError as need:
-                self._note_queued(peer, need.directory, kind)
+                is_list = need.lane is self.of(need.directory).lanes.lists
+                self._note_queued(peer, need.directory, kind, is_list=is_list)
                 size_bytes = ENTRY_BYTES if account.is_rationed else max(size_bytes, ENTRY_BYTES)
                 self._queue_response(peer, load, size_bytes, kind, need.directory, need.lane)
                 return
