@@ -1,6 +1,7 @@
 """Runs a bookie's periodic disk checks, and acts on their results."""
 
 import asyncio
+import math
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
@@ -141,9 +142,10 @@ class DiskChecks:
         self.apply(reports)
 
     def _limit_adds(self) -> None:
-        bytes_per_s = self._collector.offered_bytes_per_s
+        sizes, directories = self._collector.add_bytes_max(), self._storage.directories
+        journaled = self._journal_space.add_bytes_max(self._collector.offered_bytes_per_s) / len(directories)
         self._backpressure.limit_adds(
-            min(self._collector.add_bytes_max(), self._journal_space.add_bytes_max(bytes_per_s))
+            {each: min(sizes.get(each, math.inf), journaled) for each in directories}
         )
 
     def _adapt_journals(self, reports: Sequence[DirectoryReport]) -> list[Journal]:

@@ -5,7 +5,7 @@ not read from its connection meanwhile.
 """
 
 import math
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 
 from bkctl.server.admission.space_wait import SpaceWait
 from bkctl.server.peer import Pausable, PausedPeers, Peer
@@ -42,12 +42,12 @@ class Backpressure:
         self.waits = WaitTimes(statistics.now_ns)
         self._storage = storage
         self._journals = journals
-        self._statistics = statistics
         self._request_checkpoint = request_checkpoint
         self._paused = PausedPeers("no capacity")
         self._space_wait = SpaceWait(self.waits)
         self._callbacks: list[Callable[[], None]] = []
-        self._added_bytes_max = math.inf
+        self._added_bytes_max: dict[DirectoryStorage, float] = {}
+        self._short: set[DirectoryStorage] = set()  # whose writers have been paused for space
 
     @property
     def blocked_writers(self) -> int:
@@ -78,20 +78,22 @@ class Backpressure:
 
     def note_added(self, peer: Peer, descriptor: LedgerDescriptor) -> None:
         """Request a flush if one is due after a peer's adds, and pause the peer if it has reached a limit."""
-        if descriptor.directory.is_flush_due:
+        if (directory := descriptor.directory).is_flush_due:
             self._request_checkpoint()
         journal = self._journals[descriptor.ledger_id % len(self._journals)]
         if journal.queued_bytes > self.queued_bytes_max:
             self.waits.begin(Resource.JOURNAL, self._journals.index(journal))
             self.pause(peer)
             journal.append((), _nothing)  # the journal thread may have missed that a peer is waiting
-        if self._statistics.adds.size_bytes > self._added_bytes_max:
+        if directory.added_bytes > self._added_bytes_max.get(directory, math.inf):
+            self._short.add(directory)
             self._space_wait.pause(peer)
 
-    def limit_adds(self, size_bytes: float) -> None:
-        """Let peers wait for space once they have added this much more, until the next call."""
-        self._added_bytes_max = self._statistics.adds.size_bytes + size_bytes
-        if size_bytes > 0:
+    def limit_adds(self, sizes: Mapping[DirectoryStorage, float]) -> None:
+        """Let peers wait for space once a directory has received so many more bytes, until the next call."""
+        self._added_bytes_max = {directory: directory.added_bytes + size for directory, size in sizes.items()}
+        if all(sizes.get(directory, math.inf) > 0 for directory in self._short):
+            self._short.clear()
             self._space_wait.resume()
 
     def resume_writers(self) -> None:

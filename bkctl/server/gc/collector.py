@@ -55,6 +55,7 @@ from bkctl.server.gc.sweeper import Shared
 from bkctl.server.gc.worker import DirectoryWorker
 from bkctl.server.tasks import Spawn
 from bkctl.storage.checkpoint import Checkpointer, VolumeLabels
+from bkctl.storage.directory_storage import DirectoryStorage
 from bkctl.storage.fs import Fs
 from bkctl.storage.gc.compaction import Limits
 from bkctl.storage.gc.directory import DirectoryCollector
@@ -216,8 +217,8 @@ class GarbageCollector:
             ]
         return self._reclaimable
 
-    def add_bytes_max(self) -> float:
-        """Return what adds may take until the next disk check. They wait only if space may return."""
+    def add_bytes_max(self) -> dict[DirectoryStorage, float]:
+        """Return what each directory may receive until the next disk check, if space may return to it."""
         # The first search follows the start at once. Early searches are so frequent that many find nothing,
         # so deletions count for one regular interval.
         has_recent_deletions = now_s() - self._last_deletion_s < self.policy.interval_s
@@ -226,16 +227,15 @@ class GarbageCollector:
         )
         expects_deletions |= bool(self._removals.deleted) or self._grace.is_deleting
         expects_deletions &= not self._shared.garbage.is_paused
-        sizes = (
-            planner.add_bytes_max(
-                state.disk,
-                state.disk.ledger_directories * self.offered_bytes_per_s / len(self._workers),
-                state.disk.ledger_directories * worker.collector.storage.unflushed_bytes,
-            )
-            for worker in self._online_workers
-            if (state := worker.state) and (expects_deletions or worker.is_freeing)
-        )
-        return min(sizes, default=math.inf)
+        sizes, bytes_per_s = {}, self.offered_bytes_per_s / len(self._workers)
+        for worker in self._online_workers:
+            if (state := worker.state) and (expects_deletions or worker.is_freeing):
+                storage, count = worker.collector.storage, state.disk.ledger_directories
+                shared = planner.add_bytes_max(
+                    state.disk, count * bytes_per_s, count * storage.unflushed_bytes
+                )
+                sizes[storage] = shared / count
+        return sizes
 
     def directories_changed(self) -> None:
         """Follow directories that went offline or online. Their compaction stops, without losing data."""

@@ -267,6 +267,15 @@ async def test_a_burst_waits_for_space_only_while_deletions_are_expected(tmp_pat
         assert (throttled_s(w) > 0) == waits
 
 
+async def test_adds_do_not_wait_for_the_disk_of_another_directory(tmp_path):
+    async with bookie_on_small_disks(tmp_path, directories=2) as w:
+        await after_deletions_on_an_almost_full_disk(w)
+        await write(w, 40, LIVE + 1)
+        assert throttled_s(w) == 0
+        await write(w, 20, LIVE)
+        assert throttled_s(w) > 0
+
+
 @pytest.mark.parametrize(("cpu_share", "pause_s"), [(0.1, 0), (1, 15)])
 async def test_adds_that_fit_do_not_wait_under_a_cpu_quota_or_after_a_pause(tmp_path, cpu_share, pause_s):
     async with bookie_on_small_disks(tmp_path) as w:

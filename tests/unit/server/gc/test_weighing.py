@@ -77,11 +77,11 @@ async def test_new_entries_are_live_before_the_next_measurement(tmp_path):
 
 async def test_adds_stay_limited_while_the_first_deletion_is_being_flushed(tmp_path):
     async with bookie_on_small_disks(tmp_path) as w:
-        collector, checkpoint, rates = w.server.collector, w.server.checkpointer.checkpoint, []
+        collector, checkpoint, limits = w.server.collector, w.server.checkpointer.checkpoint, []
 
         async def observed_checkpoint(*arguments):
             if collector.status().counters.deleted_ledgers:
-                rates.append(collector.add_bytes_max())
+                limits.append(collector.add_bytes_max())
             await checkpoint(*arguments)
 
         await write(w, 20, 1)
@@ -90,4 +90,4 @@ async def test_adds_stay_limited_while_the_first_deletion_is_being_flushed(tmp_p
         with patch.object(w.server.checkpointer, "checkpoint", observed_checkpoint):
             w.volumes[0].fill_to(0.93)
             await asyncio.sleep(1)
-        assert rates[0] < math.inf
+        assert limits[0][w.server.storage.directories[0]] < math.inf

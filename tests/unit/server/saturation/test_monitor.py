@@ -25,7 +25,7 @@ async def test_throttled_adds_are_reported_until_the_throttle_ends(tmp_path):
     async with running_bookie(tmp_path) as server:
         wire = await Wire.to(server)
         await wire.identify()
-        with patch.object(server.collector, "add_bytes_max", return_value=0):
+        with patch.object(server.collector, "add_bytes_max", return_value={server.storage.directories[0]: 0}):
             server.disk_checks.request()
             for entry_id in range(12):
                 await wire.ask(add(7, entry_id))
