@@ -67,7 +67,7 @@ def doctor(
 
     The command accepts the configuration options of `bookie start` and changes nothing. The areas are disk
     (free space, sync latency, mounts), net (address, port, reachability), time, conf (keys, dangerous
-    values), cookie (configuration, directories, metadata store), limits (files, memory) and tls (keys,
+    values), cookie (configuration, directories, metadata store), limits (files, memory, CPU) and tls (keys,
     certificates, and what each bookie offers; without -c, for the context's client). Each problem is reported
     with a fix.
 

@@ -64,7 +64,7 @@ def explain(
 
 
 def explain_cpu_limit(recent: Totals, cpus: float) -> Bottleneck:
-    limit = f"its CPU limit of {cpus:.3g}" if cpus else "the CPU limit of a parent cgroup"
+    limit = f"its CPU limit of {cpus:.3g}" if cpus else "a CPU limit that it cannot see"
     text = f"{limit} throttles it for up to {recent.share(recent.waited_s):.0%} of the time"
     return Bottleneck(Resource.CPU, "", False, text, "raise or remove that limit, or add bookies")
 

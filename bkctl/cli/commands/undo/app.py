@@ -184,8 +184,8 @@ def apply(
     later change that 'last' passes over. To revert an undo or an earlier run, use its name.
 
     A bookie keeps a deleted ledger for 10 minutes of its running time, and during 'bkctl gc pause
-    --deletions'. Only 'bkctl gc run', a shorter gcWaitTime, or a disk that needs the space for adds ends
-    these minutes early. Apache bookies promise no time.
+    --deletions'. Only 'bkctl gc run', a shorter gcWaitTime, or a disk that needs the space for adds or a
+    repair ends these minutes early. Apache bookies promise no time.
 
     A ledger can be restored while each of its entries is still on a bookie. If it was not closed, all bookies
     of its last segment must still have their entries. Nodes that were changed later stay as they are, and the
