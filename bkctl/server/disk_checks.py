@@ -143,7 +143,7 @@ class DiskChecks:
 
     def _limit_adds(self) -> None:
         sizes, directories = self._collector.add_bytes_max(), self._storage.directories
-        journaled = self._journal_space.add_bytes_max(self._collector.offered_bytes_per_s) / len(directories)
+        journaled = self._journal_space.add_bytes_max(self._collector.imminent_bytes) / len(directories)
         self._backpressure.limit_adds(
             {each: min(sizes.get(each, math.inf), journaled) for each in directories}
         )

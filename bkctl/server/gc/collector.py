@@ -200,8 +200,8 @@ class GarbageCollector:
         self._changed.set()
 
     @property
-    def offered_bytes_per_s(self) -> float:
-        return self._shared.load.offered_bytes_per_s
+    def imminent_bytes(self) -> float:
+        return self._shared.load.imminent_bytes
 
     def free_for_repairs(self, awaited_bytes: Sequence[int]) -> None:
         """End grace periods if repairs cannot otherwise send these bytes to the disk of each directory."""
@@ -227,14 +227,12 @@ class GarbageCollector:
         )
         expects_deletions |= bool(self._removals.deleted) or self._grace.is_deleting
         expects_deletions &= not self._shared.garbage.is_paused
-        sizes, bytes_per_s = {}, self.offered_bytes_per_s / len(self._workers)
+        sizes = {}
         for worker in self._online_workers:
             if (state := worker.state) and (expects_deletions or worker.is_freeing):
                 storage, count = worker.collector.storage, state.disk.ledger_directories
-                shared = planner.add_bytes_max(
-                    state.disk, count * bytes_per_s, count * storage.unflushed_bytes
-                )
-                sizes[storage] = shared / count
+                load = count * self.imminent_bytes / len(self._workers), count * storage.unflushed_bytes
+                sizes[storage] = planner.add_bytes_max(state.disk, *load) / count
         return sizes
 
     def directories_changed(self) -> None:

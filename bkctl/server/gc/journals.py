@@ -52,10 +52,10 @@ class JournalSpace:
                 self._request_checkpoint()
         return short
 
-    def add_bytes_max(self, bytes_per_s: float) -> float:
+    def add_bytes_max(self, imminent_bytes: float) -> float:
         """Return what adds may take until the next disk check from the journals that await a checkpoint."""
         sizes = (
-            planner.add_bytes_max(self._disks[path], bytes_per_s / len(self._journals))
+            planner.add_bytes_max(self._disks[path], imminent_bytes / len(self._journals))
             for path, journal in self._journals.items()
             if path in self._disks and journal.unreleased_files
         )

@@ -6,6 +6,7 @@ from bkctl.server.statistics import BookieStatistics
 
 _SAMPLE_S_MIN = 0.5
 _RECENT_S = 3.0
+_STEADY_S = 6.0  # longer, because waits lower the mean of a load that they have been limiting
 
 
 class ClientLoad:
@@ -29,9 +30,9 @@ class ClientLoad:
         return min(self.added_bytes_per_s, self._recent_bytes_per_s)
 
     @property
-    def offered_bytes_per_s(self) -> float:
-        """The rate at which adds would arrive if they did not wait. It rises quickly, and falls slowly."""
-        return max(self.added_bytes_per_s, self._recent_bytes_per_s)
+    def imminent_bytes(self) -> float:
+        """What the adds of the next seconds would take if they did not wait."""
+        return max(_STEADY_S * self.added_bytes_per_s, _RECENT_S * self._recent_bytes_per_s)
 
     @property
     def added_bytes(self) -> int:

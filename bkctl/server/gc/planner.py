@@ -26,7 +26,6 @@ from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field
 from functools import partial
 
-from bkctl.server.admission.space_wait import WAIT_S_MAX
 from bkctl.server.gc.policy import CompactionType, GcPolicy
 from bkctl.server.gc.pressure import Disk
 from bkctl.storage.device.scheduler import STEP_BYTES_MAX
@@ -362,14 +361,14 @@ def rate_pause_s(policy: GcPolicy, copied: Copied, took_s: float) -> float:
 # -- backpressure ------------------------------------------------------------------------------------
 
 
-def add_bytes_max(disk: Disk, bytes_per_s: float, unflushed_bytes: int = 0) -> float:
+def add_bytes_max(disk: Disk, imminent_bytes: float, unflushed_bytes: int = 0) -> float:
     """Return how much adds may take until the next check of a disk on which space is expected to return.
 
-    They leave the space that compactions, flushes and journals need briefly, but only as much of it as they
-    would use during the longest wait. A slower load gains nothing from waiting.
+    They leave space for the unflushed entries, and for what compactions, journals and a replay need briefly.
+    A slow load gains nothing from waiting, so the latter is at most `imminent_bytes`, which the adds of the
+    next seconds would take.
     """
     if disk.is_full:
         return math.inf
-    brief_bytes = max(disk.working_bytes, disk.journal_kept_bytes)
-    kept_bytes = min(brief_bytes, unflushed_bytes + bytes_per_s * WAIT_S_MAX)
+    kept_bytes = unflushed_bytes + min(max(disk.working_bytes, disk.journal_kept_bytes), imminent_bytes)
     return (disk.usable_bytes - disk.floor_bytes - kept_bytes) / 2  # a journal may store them a second time

@@ -102,7 +102,7 @@ def test_a_full_volume_keeps_its_rate_with_few_copies(live_share, copies_max):
     volume, due_bytes = Volume(seed=2), 0
     for tick in range(80 * TICKS_PER_S):
         due_bytes += ADDED_BYTES_PER_S / TICKS_PER_S
-        bytes_max = planner.add_bytes_max(volume.disk, ADDED_BYTES_PER_S)
+        bytes_max = planner.add_bytes_max(volume.disk, 6 * ADDED_BYTES_PER_S)
         volume.add(min(due_bytes - volume.added_bytes, max(0, bytes_max)))
         if tick % TICKS_PER_SEARCH == 0:
             volume.expire(live_share)
