@@ -1,8 +1,12 @@
 """Lists the nodes whose names are bookie ids: those below `available`, `available/readonly` and `cookies`."""
 
+import asyncio
+from contextlib import suppress
+
 from bkctl.errors import CorruptDataError, NoClusterError, NoNodeError
 from bkctl.formats.bookie_id import is_bookie_id
-from bkctl.metadata.api import MetadataTree, Watcher
+from bkctl.metadata.api import MetadataTree, SessionState, Watcher
+from bkctl.metadata.watcher import event_watcher
 from bkctl.types import BookieId
 
 READONLY = "readonly"  # the only child of `available` that is not a bookie
@@ -34,3 +38,33 @@ async def list_bookies(
 def no_cluster(root: str) -> NoClusterError:
     """Return the error for a store that has no cluster at `root`."""
     return NoClusterError(f"no cluster at {root} of the metadata store: run `bkctl cluster init` first")
+
+
+class WatchedBookies:
+    """The bookies below `root`/`parent`. The list lacks a change until its notification has arrived.
+
+    A watch keeps it, because a listing on Oxia is a request to every shard, and fails while any of them has
+    no leader.
+    """
+
+    def __init__(self, tree: MetadataTree, root: str, parent: str) -> None:
+        self._tree = tree
+        self._root = root
+        self._parent = parent
+        self._listed: list[BookieId] = []
+        self._changed: asyncio.Event | None = None  # set by the watch of the last listing
+        self._listing = asyncio.Lock()
+
+    async def read(self) -> list[BookieId] | None:
+        """Return the sorted ids, or None if the caller must list them itself. Raises MetadataStoreError."""
+        if not self._tree.is_flat or self._tree.session_state is not SessionState.CONNECTED:
+            return None
+        async with self._listing:  # concurrent ledger creations share the listing
+            while self._changed is None or self._changed.is_set():
+                changed = asyncio.Event()
+                with suppress(NoNodeError):  # the parent was created during the listing
+                    watcher = event_watcher(changed)
+                    self._listed = await list_bookies(self._tree, self._root, self._parent, watcher)
+                    self._changed = changed
+                    break
+            return list(self._listed)

@@ -25,13 +25,12 @@ from bkctl.formats import service_info
 from bkctl.formats.bookie_identity import BookieIdentity, BookieTarget
 from bkctl.formats.service_info import IDENTITY_PROPERTY, BookieServiceInfo
 from bkctl.metadata.api import ANY_VERSION, MetadataTree, Node, SessionState, Watcher, WatchEvent, urgently
-from bkctl.metadata.bookie_nodes import READONLY, list_bookies, no_cluster
+from bkctl.metadata.bookie_nodes import READONLY, WatchedBookies, list_bookies, no_cluster
 from bkctl.metadata.cluster import read_instance_id
 from bkctl.metadata.hosts import HostDirectory
 from bkctl.metadata.outage import Outage
 from bkctl.metadata.retry import RetryPolicy
 from bkctl.metadata.scan import read_nodes
-from bkctl.metadata.watched_bookies import WatchedBookies
 from bkctl.metadata.watcher import WatchTasks, watching
 from bkctl.runtime.tasks import cancel, wait_for
 from bkctl.types import Address, BookieId

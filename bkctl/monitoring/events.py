@@ -2,7 +2,6 @@
 
 from collections.abc import Callable, Iterator
 
-from bkctl.monitoring.evidence import Evidence
 from bkctl.monitoring.health_checks import describe_request
 from bkctl.monitoring.snapshot import Bookie, Event, LedgerRow, LedgerView, Replication, Severity, Snapshot
 from bkctl.monitoring.under_replication import describe_under_replicated
@@ -263,12 +262,37 @@ def _has_counts(snapshot: Snapshot, subject: str) -> bool:
     return _is_scan_complete(snapshot)
 
 
-_WITHOUT_EVENT = ("ADDS_WAITING", "BOOKIE_NOT_COMPILED", "DATA_INCOMPLETE", "JOURNAL_FILES_RETAINED")
 # The problems that have no dedicated event. Each function returns whether a snapshot contains the data that
 # the problem is derived from; without that data, the problem's absence means nothing.
 _EVIDENCE: dict[str, Callable[[Snapshot, str], bool]] = {
     "DISK_NEARLY_FULL": _has_space,
-    **{code: _has_statistics for code in Evidence.STATISTICS.value if code not in _WITHOUT_EVENT},
+    "DIRECTORY_FULL": _has_statistics,
+    "DIRECTORY_FAILED": _has_statistics,
+    "DIRECTORY_OFFLINE": _has_statistics,
+    "DIRECTORY_RESTORING": _has_statistics,
+    "DIR_SKEW": _has_statistics,
+    "INTERNAL_CLIENT_REJECTED": _has_statistics,
+    "CERTIFICATE_ENDS": _has_statistics,
+    "CERTIFICATE_UNUSABLE": _has_statistics,
+    "JOURNAL_SLOW": _has_statistics,
+    "JOURNAL_STUCK": _has_statistics,
+    "DIRECTORY_STUCK": _has_statistics,
+    "ADDS_THROTTLED": _has_statistics,
+    "CPU_THROTTLED": _has_statistics,
+    "READS_QUEUED": _has_statistics,
+    "DISK_SATURATED": _has_statistics,
+    "DISK_SLOW": _has_statistics,
+    "DISK_UNRELIABLE": _has_statistics,
+    "ENTRY_LOGS_KEPT": _has_statistics,
+    "GC_BLOCKED": _has_statistics,
+    "GC_FAILED": _has_statistics,
+    "GC_PAUSED": _has_statistics,
+    "ENTRY_LOG_DAMAGED": _has_statistics,
+    "ENTRIES_UNREPAIRED": _has_statistics,
+    "SCRUB_FAILED": _has_statistics,
+    "SCRUB_OVERDUE": _has_statistics,
+    "SCRUB_PAUSED": _has_statistics,
+    "LEDGERS_RETAINED": _has_statistics,
     "WORKER_STUCK": _has_replication,
     "REPLICATION_BLOCKED": _has_replication,
     "MARKS_NOT_MOVING": _has_replication,

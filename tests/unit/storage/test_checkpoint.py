@@ -273,9 +273,11 @@ async def test_capacity_is_freed_gradually_during_a_flush(
             await asyncio.sleep(0)
         filled = []
         for took_s, progress in ((0, 0), (0.1, 0.2), (0.1, 0.6), (1, 0.6), (1, 0.6)):
-            now_s, synced_bytes = now_s + took_s, int(progress * flushed_bytes)
-            for _ in range(20):  # turns of the loop: its timers are due by this clock
-                await asyncio.sleep(0)
+            synced_bytes = int(progress * flushed_bytes)
+            for _ in range(25):  # a jump of the clock would be a pause of the process
+                now_s += took_s / 25
+                for _ in range(20):  # turns of the loop: its timers are due by this clock
+                    await asyncio.sleep(0)
             filled.append(directory.active.load_bytes / directory.active.capacity)
         monkeypatch.undo()
         may_end.set()
