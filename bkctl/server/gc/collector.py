@@ -115,7 +115,7 @@ class GarbageCollector:
             labels,
             Attempts(settings, bookie.storage, shared_fs, self._retry_soon),
             counters,
-            ClientLoad(bookie.statistics),
+            ClientLoad(bookie.statistics, bookie.backpressure.waits),
             paused={kind: set() for kind in CompactionType},
             spawn=spawn,
             on_freed=self._note_freed,

@@ -186,7 +186,9 @@ class GraceKeeper:
             if disk.is_full and usable_bytes > max(disk.usable_bytes, disk.floor_bytes):
                 return []  # the next disk check shows whether it is still full
             disk = replace(disk, usable_bytes=usable_bytes)
-        needed_bytes = self._missing_bytes(disk) - sum(each.returning_bytes for each in reserves)
+        needed_bytes = self._missing_bytes(disk)
+        if not self._shared.load.is_waiting:  # otherwise the garbage evidently returns too slowly
+            needed_bytes -= sum(each.returning_bytes for each in reserves)
         if repair_bytes := self._missing_for_repairs(disk, workers):
             for worker in workers:  # copies stop at a lower pressure, at which less garbage returns
                 if (state := worker.state) and (survey := worker.sweeper.survey):

@@ -2,6 +2,8 @@
 
 from bkctl.runtime.estimate import AGE_S_MAX, RateEstimate
 from bkctl.server.gc.schedule import now_s
+from bkctl.server.saturation.rule import Resource
+from bkctl.server.saturation.wait_times import WaitTimes
 from bkctl.server.statistics import BookieStatistics
 
 _SAMPLE_S_MIN = 0.5
@@ -12,11 +14,14 @@ _STEADY_S = 6.0  # longer, because waits lower the mean of a load that they have
 class ClientLoad:
     """Derives the load from the bookie's counters, on the event loop.
 
-    `added_bytes_per_s` is the mean of the last minute, as of the last `sample`.
+    `added_bytes_per_s` is the mean of the last minute, as of the last `sample`. `is_waiting` is whether adds
+    have waited for space during that sample.
     """
 
-    def __init__(self, statistics: BookieStatistics) -> None:
+    def __init__(self, statistics: BookieStatistics, waits: WaitTimes) -> None:
         self._statistics = statistics
+        self._waits = waits
+        self._waited_s, self.is_waiting = 0.0, False
         self._sampled_bytes, self._sampled_s = 0, now_s()
         self._estimates = [
             RateEstimate(0, samples_max=round(age_s / _SAMPLE_S_MIN), age_s_max=age_s)
@@ -27,6 +32,8 @@ class ClientLoad:
     @property
     def sustained_bytes_per_s(self) -> float:
         """The rate of adds that can be expected to continue. It rises slowly, and falls quickly."""
+        if self.is_waiting:  # the recent rate is then that of the garbage collector
+            return self.added_bytes_per_s
         return min(self.added_bytes_per_s, self._recent_bytes_per_s)
 
     @property
@@ -42,6 +49,8 @@ class ClientLoad:
     def sample(self) -> None:
         if (elapsed_s := now_s() - self._sampled_s) < _SAMPLE_S_MIN:
             return
+        waited_s = self._waits.total_s(Resource.THROTTLE)
+        self._waited_s, self.is_waiting = waited_s, waited_s > self._waited_s
         for estimate in self._estimates:
             estimate.note(self.added_bytes - self._sampled_bytes, elapsed_s, now_s())
         self.added_bytes_per_s, self._recent_bytes_per_s = (each.per_s(now_s()) for each in self._estimates)
