@@ -92,8 +92,8 @@ class Backpressure:
     def limit_adds(self, sizes: Mapping[DirectoryStorage, float]) -> None:
         """Let peers wait for space once a directory has received so many more bytes, until the next call."""
         self._added_bytes_max = {directory: directory.added_bytes + size for directory, size in sizes.items()}
-        if all(sizes.get(directory, math.inf) > 0 for directory in self._short):
-            self._short.clear()
+        if any(sizes.get(directory, math.inf) > 0 for directory in self._short):
+            self._short.clear()  # the writers of a directory that is still short wait again after one read
             self._space_wait.resume()
 
     def resume_writers(self) -> None:

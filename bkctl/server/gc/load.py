@@ -15,7 +15,7 @@ class ClientLoad:
     """Derives the load from the bookie's counters, on the event loop.
 
     `added_bytes_per_s` is the mean of the last minute, as of the last `sample`. `is_waiting` is whether adds
-    have waited for space during that sample.
+    have waited for space during that sample. Waits of copies alone do not count.
     """
 
     def __init__(self, statistics: BookieStatistics, waits: WaitTimes) -> None:
@@ -49,9 +49,9 @@ class ClientLoad:
     def sample(self) -> None:
         if (elapsed_s := now_s() - self._sampled_s) < _SAMPLE_S_MIN:
             return
-        waited_s = self._waits.total_s(Resource.THROTTLE)
-        self._waited_s, self.is_waiting = waited_s, waited_s > self._waited_s
         for estimate in self._estimates:
             estimate.note(self.added_bytes - self._sampled_bytes, elapsed_s, now_s())
         self.added_bytes_per_s, self._recent_bytes_per_s = (each.per_s(now_s()) for each in self._estimates)
-        self._sampled_bytes, self._sampled_s = self.added_bytes, now_s()
+        waited_s = self._waits.total_s(Resource.THROTTLE)
+        self.is_waiting = waited_s > self._waited_s and self._recent_bytes_per_s > 0
+        self._sampled_bytes, self._sampled_s, self._waited_s = self.added_bytes, now_s(), waited_s

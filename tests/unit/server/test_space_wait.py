@@ -3,12 +3,15 @@
 import asyncio
 import random
 import time
+from types import SimpleNamespace
 
 import pytest
 
+from bkctl.server.admission.backpressure import Backpressure
 from bkctl.server.admission.space_wait import WAIT_S_MAX, SpaceWait
 from bkctl.server.saturation.rule import Resource
 from bkctl.server.saturation.wait_times import WaitTimes
+from bkctl.server.statistics import BookieStatistics
 
 pytestmark = pytest.mark.simulated
 
@@ -60,3 +63,27 @@ async def test_a_writer_of_bkctl_waits_for_up_to_95_percent_of_the_time():
     writer = Writer(1, identified=True)
     totals_s = [total_s async for total_s in run_without_space([writer], random.Random(1), 1200)]
     assert 0.9 * 60 < totals_s[-1] < 0.95 * 60 + WAIT_S_MAX
+
+
+class Directory:
+    is_flush_due, added_bytes = False, 0
+
+
+async def test_a_disk_without_space_does_not_hold_the_writers_of_another():
+    journal, statistics = SimpleNamespace(queued_bytes=0), BookieStatistics(time.monotonic_ns)
+    backpressure = Backpressure(None, [journal], statistics, queued_bytes_max=1, request_checkpoint=None)
+    writers = {Directory(): Writer(1, identified=False) for _ in range(2)}
+    first, second = writers
+
+    def add_everywhere():
+        for directory, writer in writers.items():
+            directory.added_bytes += 10
+            backpressure.note_added(writer, SimpleNamespace(directory=directory, ledger_id=1))
+        return [writer.is_paused for writer in writers.values()]
+
+    backpressure.limit_adds({first: 5, second: 5})
+    assert add_everywhere() == [True, True]
+    backpressure.limit_adds({first: -5, second: -5})
+    assert backpressure.blocked_writers == 2
+    backpressure.limit_adds({first: 100, second: -5})
+    assert add_everywhere() == [False, True]

@@ -8,6 +8,7 @@ from bkctl.formats import grace_periods
 from bkctl.formats import request_v2 as v2
 from bkctl.formats.pb import wire_pb2 as pb
 from bkctl.metadata.deletion_pause import set_deletions_paused
+from bkctl.server.gc import shortage
 from tests.support.embedded_bookie import KEY, Wire
 from tests.support.small_disks import MIB
 from tests.unit.server.gc.filling_world import bookie_on_small_disks, delete, entry_of, write
@@ -160,6 +161,18 @@ async def test_periods_end_before_an_add_is_rejected(tmp_path):
             await asyncio.sleep(0.1)
             order += sorted({1, 2, 3, 9} - w.held() - set(order))
         assert order == [3, 1, 2]
+
+
+@pytest.mark.slow
+async def test_waiting_adds_end_periods_although_garbage_is_predicted_to_return(tmp_path, monkeypatch):
+    monkeypatch.setattr(shortage, "returning_bytes", lambda *_: 1024 * MIB)
+    async with bookie_on_small_disks(tmp_path) as w:
+        await delete_one_by_one(w)
+        w.volumes[0].fill_to(0.87)
+        for _ in range(128):
+            await write(w, 1, 4)
+            await asyncio.sleep(0.1)
+        assert w.held() == {4, 9}
 
 
 @pytest.mark.slow
