@@ -95,15 +95,13 @@ class CachePolicy:
 
         self._note_progress(now_s, active_bytes, flushed_bytes)
         held = _HELD_SHARE * min(flushing, half) * max(0.0, 1 - flushed_bytes / flushing) if flushing else 0.0
-        stall = self._waited_s / _STALL_S
+        stall = self._waited_s / _STALL_S  # below 1, the disk may be about to stall
         wanted = max(
             self.capacity_bytes,
             normal / 2,
             0 if disk.is_fast and flushing else self.due_bytes / _DUE_SHARE_MAX,
             0 if disk.is_fast else _BEHIND_S * disk.bytes_per_s,
-            _STALLED_S * disk.bytes_per_s
-            if stall >= 1
-            else held + stall * normal,  # it may be about to stall
+            _STALLED_S * disk.bytes_per_s if stall >= 1 else held + stall * normal,
         )
         self.capacity_bytes = int(min(wanted, half))
         released = min(held, normal / 2) * min(1.0, self._waited_s / _RELEASE_S)

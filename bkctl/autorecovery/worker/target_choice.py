@@ -130,8 +130,10 @@ class TargetChoice:
 
     async def _is_repair(self, fragment: LedgerFragment) -> bool:
         """Return whether a replica is missing, rather than moved to a chosen bookie or off a running one."""
-        if fragment.to is not None or fragment.bookie_id not in self._evacuating:
-            return fragment.to is None
+        if fragment.to is not None:
+            return False
+        if fragment.bookie_id not in self._evacuating:
+            return True
         chooser = self._client.chooser
         return fragment.bookie_id not in {*await chooser.writable(), *await chooser.read_only()}
 
