@@ -164,7 +164,6 @@ class _Directory(DirectoryStorage):
     def __init__(self) -> None:
         LedgerStates.__init__(self, SimpleNamespace(states=tuple, tombstones=tuple))  # type: ignore[arg-type]
         self.active = WriteCache(_CACHE_BYTES)
-        self._rotated_bytes = 0
         self.flushing = None
         self.read_cache = ReadCache(0)
         self.read_pool = InlineExecutor()  # type: ignore[assignment]

@@ -46,7 +46,7 @@ class Backpressure:
         self._paused = PausedPeers("no capacity")
         self._space_wait = SpaceWait(self.waits)
         self._callbacks: list[Callable[[], None]] = []
-        self._added_bytes_max: dict[DirectoryStorage, float] = {}
+        self._allowed_bytes: dict[DirectoryStorage, float] = {}  # what writers may still add
         self._short: set[DirectoryStorage] = set()  # whose writers have been paused for space
 
     @property
@@ -76,8 +76,11 @@ class Backpressure:
         if not directory.active.has_capacity(record_bytes):  # otherwise the running flush raises the limit
             self._request_checkpoint()
 
-    def note_added(self, peer: Peer, descriptor: LedgerDescriptor) -> None:
-        """Request a flush if one is due after a peer's adds, and pause the peer if it has reached a limit."""
+    def note_added(self, peer: Peer, descriptor: LedgerDescriptor, writer_bytes: int) -> None:
+        """Request a flush if one is due after a peer's adds, and pause the peer if it has reached a limit.
+
+        `writer_bytes` is 0 for recovery adds. These never wait for space; copies have their own limit.
+        """
         if (directory := descriptor.directory).is_flush_due:
             self._request_checkpoint()
         journal = self._journals[descriptor.ledger_id % len(self._journals)]
@@ -85,13 +88,15 @@ class Backpressure:
             self.waits.begin(Resource.JOURNAL, self._journals.index(journal))
             self.pause(peer)
             journal.append((), _nothing)  # the journal thread may have missed that a peer is waiting
-        if directory.added_bytes > self._added_bytes_max.get(directory, math.inf):
-            self._short.add(directory)
-            self._space_wait.pause(peer)
+        if writer_bytes and directory in self._allowed_bytes:
+            self._allowed_bytes[directory] -= writer_bytes
+            if self._allowed_bytes[directory] < 0:
+                self._short.add(directory)
+                self._space_wait.pause(peer)
 
     def limit_adds(self, sizes: Mapping[DirectoryStorage, float]) -> None:
         """Let peers wait for space once a directory has received so many more bytes, until the next call."""
-        self._added_bytes_max = {directory: directory.added_bytes + size for directory, size in sizes.items()}
+        self._allowed_bytes = dict(sizes)
         if any(sizes.get(directory, math.inf) > 0 for directory in self._short):
             self._short.clear()  # the writers of a directory that is still short wait again after one read
             self._space_wait.resume()

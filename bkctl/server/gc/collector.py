@@ -46,7 +46,7 @@ from bkctl.server.gc.policy import CompactionType, GcPolicy
 from bkctl.server.gc.pressure import Disk, disks_by_path
 from bkctl.server.gc.reclaimable import Reclaimable, predict_reclaimable
 from bkctl.server.gc.remedy import describe_remedy
-from bkctl.server.gc.schedule import Schedule, now_s
+from bkctl.server.gc.schedule import JobDuration, Schedule, now_s
 from bkctl.server.gc.searches import Scope, SearchBackoff, Searches
 from bkctl.server.gc.space import DirectorySpace, disk_uses
 from bkctl.server.gc.status import GcCounters, GcPhase, GcStatus
@@ -134,7 +134,7 @@ class GarbageCollector:
         self._disks: Mapping[str, Disk] = {}
         self._reclaimable: Sequence[Reclaimable] | None = None
         self._changed = asyncio.Event()  # the next collection may be due earlier
-        self._search_took_s = 0.0
+        self._search_duration = JobDuration()
         self._added_bytes = 0  # at the last search
         self._has_deletions = False  # in the last search
         self._last_deletion_s = -math.inf
@@ -304,12 +304,14 @@ class GarbageCollector:
         disks = self._pressed_disks()
         if not self._deleted.has_run and any(disk.pressure for disk in disks):
             added_bytes = math.inf  # the adds before the start are unknown
-        interval_s = planner.collection_interval_s(self.policy, disks, added_bytes, self._search_took_s)
+        interval_s = planner.collection_interval_s(
+            self.policy, disks, added_bytes, self._search_duration.seconds
+        )
         last_s = min(schedule.collection_s for schedule in self._schedules)
         return max(0.0, min(last_s + interval_s, self._retry_at_s) - now_s())
 
     def _scheduled_moved_scope(self) -> Scope:
-        took_s = self._shared.ledgers.moved_search_s
+        took_s = self._shared.ledgers.moved_search.seconds
         since_s = now_s() - min(schedule.moved_replicas_s for schedule in self._schedules)
         backoff = self._moved_backoff.factor
         is_due = since_s >= planner.moved_interval_s(self.policy, self._pressed_disks(), took_s, backoff)
@@ -344,7 +346,7 @@ class GarbageCollector:
         self._retry_at_s = math.inf
         self._has_deletions = await self._attempt_deletion(delete) or bool(self._removals.deleted)
         self._deleted.end()
-        self._search_took_s = now_s() - began_s
+        self._search_duration.note_run(began_s)
         for schedule in self._schedules:
             schedule.collection_s = now_s()
         self._grace.note_search()

@@ -17,7 +17,7 @@ from bkctl.server.gc import shortage
 from bkctl.server.gc.job import Job
 from bkctl.server.gc.pressure import Disk
 from bkctl.server.gc.reclaimable import predict_reclaimable
-from bkctl.server.gc.schedule import now_s
+from bkctl.server.gc.schedule import JobDuration, now_s
 from bkctl.server.gc.sweeper import Shared
 from bkctl.server.gc.worker import DirectoryWorker
 from bkctl.storage.gc.directory import CompactionStoppedError
@@ -56,6 +56,7 @@ class GraceKeeper:
         self._deletions = Job(shared.spawn, partial(self._run_and_wake, delete_expired))
         self._hand_offs = Job(shared.spawn, partial(self._run_and_wake, hand_off_expired))
         self._reliefs = Job(shared.spawn, self._relieve_disks)
+        self._relief_duration = JobDuration()
         self._requested_bytes: Sequence[int] = ()  # by repairs, for the next relief
         self._awaited_bytes: dict[DirectoryWorker, int] = {}  # the same for the current one
         self._changed = asyncio.Event()
@@ -151,7 +152,8 @@ class GraceKeeper:
         due_s = self._relieve_at_s
         await asyncio.gather(*(self._relieve(disk, workers) for disk, workers in self._short_disks()))
         if self._shared.counters.deleted_ledgers == before and self._relieve_at_s == due_s:  # no search since
-            idle_s = _clamp(_RELIEF_IDLE_FACTOR * (now_s() - began_s), _RELIEF_INTERVAL_S)
+            self._relief_duration.note_run(began_s)
+            idle_s = _clamp(_RELIEF_IDLE_FACTOR * self._relief_duration.seconds, _RELIEF_INTERVAL_S)
             self._relieve_at_s = now_s() + (_PAUSE_POLL_S if self._shared.garbage.is_paused else idle_s)
 
     async def _relieve(self, disk: Disk, workers: Sequence[DirectoryWorker]) -> None:

@@ -17,7 +17,7 @@ from bkctl.server.gc.copy_watch import Copies
 from bkctl.server.gc.ledgers import GarbageLedgerFinder
 from bkctl.server.gc.policy import GcPolicy
 from bkctl.server.gc.removals import Removal
-from bkctl.server.gc.schedule import now_s
+from bkctl.server.gc.schedule import JobDuration, now_s
 from bkctl.server.gc.status import GcCounters
 from bkctl.storage.checkpoint import Checkpointer
 from bkctl.storage.pools import Cancel, run_in
@@ -46,7 +46,7 @@ class LedgerDeletion:
     Attributes:
         moved: The ledgers that the last search found to belong on other bookies, even if they are gone now.
         is_verifying: Whether their other replicas are being verified.
-        moved_search_s: How long it took to find them.
+        moved_search: How long it takes to find them.
     """
 
     def __init__(
@@ -60,7 +60,7 @@ class LedgerDeletion:
     ) -> None:
         self.moved: Set[int] = frozenset()
         self.is_verifying = False
-        self.moved_search_s = 0.0
+        self.moved_search = JobDuration()
         self._bookie = bookie
         self._garbage = garbage
         self._checkpointer = checkpointer
@@ -108,7 +108,8 @@ class LedgerDeletion:
         """Update `moved` without deleting anything, and return the length of each such ledger."""
         began_s = now_s()
         lengths = await self._garbage.find_moved(await self._local_ledgers(), starts_periods=starts_periods)
-        self.moved, self.moved_search_s = lengths.keys(), now_s() - began_s
+        self.moved = lengths.keys()
+        self.moved_search.note_run(began_s)
         return lengths
 
     async def follow_copies(self) -> Copies:

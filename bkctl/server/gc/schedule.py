@@ -5,15 +5,29 @@ The file is only a hint: without it, or with a time in the future, an interval b
 """
 
 import asyncio
+import math
 from collections import Counter
 
 from bkctl.formats.gc_schedule import ScheduleTimes
+from bkctl.runtime.estimate import RateEstimate
 from bkctl.runtime.timestamps import now_ms
 from bkctl.server.gc.policy import CompactionType
 
 
 def now_s() -> float:
     return asyncio.get_running_loop().time()
+
+
+class JobDuration:
+    """How long a repeated job takes, which determines its interval. One run that met a pause is ignored."""
+
+    def __init__(self) -> None:
+        self._runs = RateEstimate(0, samples_max=2, age_s_max=math.inf)
+        self.seconds = 0.0
+
+    def note_run(self, began_s: float) -> None:
+        self._runs.note(1, now_s() - began_s, now_s())
+        self.seconds = 1 / self._runs.per_s(now_s())
 
 
 class Schedule:

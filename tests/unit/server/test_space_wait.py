@@ -66,21 +66,22 @@ async def test_a_writer_of_bkctl_waits_for_up_to_95_percent_of_the_time():
 
 
 class Directory:
-    is_flush_due, added_bytes = False, 0
+    is_flush_due = False
 
 
-async def test_a_disk_without_space_does_not_hold_the_writers_of_another():
+async def test_a_disk_without_space_holds_neither_copies_nor_the_writers_of_another():
     journal, statistics = SimpleNamespace(queued_bytes=0), BookieStatistics(time.monotonic_ns)
     backpressure = Backpressure(None, [journal], statistics, queued_bytes_max=1, request_checkpoint=None)
     writers = {Directory(): Writer(1, identified=False) for _ in range(2)}
     first, second = writers
 
-    def add_everywhere():
+    def add_everywhere(writer_bytes=10):
         for directory, writer in writers.items():
-            directory.added_bytes += 10
-            backpressure.note_added(writer, SimpleNamespace(directory=directory, ledger_id=1))
+            backpressure.note_added(writer, SimpleNamespace(directory=directory, ledger_id=1), writer_bytes)
         return [writer.is_paused for writer in writers.values()]
 
+    backpressure.limit_adds({first: -5, second: -5})
+    assert add_everywhere(writer_bytes=0) == [False, False]
     backpressure.limit_adds({first: 5, second: 5})
     assert add_everywhere() == [True, True]
     backpressure.limit_adds({first: -5, second: -5})

@@ -1,4 +1,4 @@
-"""The garbage collector adapts to the adds of writers, and not to those of copies."""
+"""The garbage collector adapts to the adds of writers, and neither to copies nor to its own waits."""
 
 import asyncio
 import time
@@ -13,17 +13,24 @@ from bkctl.server.statistics import BookieStatistics
 pytestmark = pytest.mark.simulated
 
 
-@pytest.mark.parametrize("are_copies", [False, True])
-async def test_only_waiting_writers_are_expected_to_continue_at_their_earlier_rate(are_copies):
+@pytest.mark.parametrize(("last_bytes_per_s", "sustained_bytes_per_s"), [(1000, 750), (10, 10)])
+async def test_a_wait_neither_lowers_the_recent_rate_nor_revives_an_earlier_one(
+    last_bytes_per_s, sustained_bytes_per_s
+):
     statistics, waits = BookieStatistics(time.monotonic_ns), WaitTimes(time.monotonic_ns)
     load = ClientLoad(statistics, waits)
-    for second in range(20):
-        if second == 10:
-            waits.begin(Resource.THROTTLE)
-        size_bytes = 1000 if second < 10 else 100
-        statistics.adds.size_bytes += size_bytes
-        statistics.recovery_bytes += size_bytes if are_copies and second >= 10 else 0
-        await asyncio.sleep(1)
-        load.sample()
-    assert load.is_waiting is not are_copies
-    assert load.sustained_bytes_per_s == pytest.approx(0 if are_copies else 550, rel=0.1)
+
+    async def run(seconds, bytes_per_s):
+        for _ in range(seconds):
+            statistics.adds.size_bytes += bytes_per_s + 500
+            statistics.recovery_bytes += 500
+            await asyncio.sleep(1)
+            load.sample()
+
+    await run(10, 1000)
+    await run(5, last_bytes_per_s)
+    assert not load.is_waiting
+    waits.begin(Resource.THROTTLE)
+    await run(5, 0)
+    assert load.is_waiting
+    assert load.sustained_bytes_per_s == pytest.approx(sustained_bytes_per_s, rel=0.1)

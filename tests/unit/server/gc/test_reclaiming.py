@@ -9,6 +9,7 @@ import pytest
 
 from bkctl.formats import gc_schedule
 from bkctl.formats import request_v2 as v2
+from bkctl.server.gc.ledger_deletion import LedgerDeletion
 from bkctl.server.gc.policy import CompactionType
 from bkctl.server.gc.status import GcPhase
 from bkctl.server.gc.thread import GcThread
@@ -265,6 +266,23 @@ async def test_a_burst_waits_for_space_only_while_deletions_are_expected(tmp_pat
         await asyncio.sleep(1)
         await write(w, 20, LIVE)
         assert (throttled_s(w) > 0) == waits
+
+
+async def test_a_pause_during_one_search_does_not_delay_the_next(tmp_path):
+    async with bookie_on_small_disks(tmp_path) as w:
+        await after_deletions_on_an_almost_full_disk(w)
+        await write(w, 1, LIVE)
+        delete_missing, collector = LedgerDeletion.delete_missing, w.server.collector
+
+        def paused(*arguments, **options):
+            asyncio.get_running_loop().block(30)
+            return delete_missing(*arguments, **options)
+
+        with patch.object(LedgerDeletion, "delete_missing", paused):
+            await collector.collect()
+        await delete(w, LIVE)
+        await asyncio.sleep(30)
+        assert collector.status().grace_ledgers or LIVE not in w.held()
 
 
 async def test_adds_do_not_wait_for_the_disk_of_another_directory(tmp_path):
