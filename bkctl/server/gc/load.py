@@ -10,7 +10,6 @@ from bkctl.server.statistics import BookieStatistics
 
 _SAMPLE_S_MIN = 0.5
 _RECENT_S = 3.0
-_STEADY_S = 6.0  # longer, because waits lower the mean of a load that they have been limiting
 
 
 class _AddRate:
@@ -50,7 +49,7 @@ class ClientLoad:
     @property
     def imminent_bytes(self) -> float:
         """What the adds of the next seconds would take if they did not wait."""
-        return max(_STEADY_S * self._mean.bytes_per_s, _RECENT_S * self._recent.bytes_per_s)
+        return _RECENT_S * self._recent.bytes_per_s
 
     @property
     def is_waiting(self) -> bool:

@@ -34,3 +34,4 @@ async def test_a_wait_neither_lowers_the_recent_rate_nor_revives_an_earlier_one(
     await run(5, 0)
     assert load.is_waiting
     assert load.sustained_bytes_per_s == pytest.approx(sustained_bytes_per_s, rel=0.1)
+    assert load.imminent_bytes == pytest.approx(3 * last_bytes_per_s, rel=0.1)

@@ -272,17 +272,19 @@ async def test_a_pause_during_one_search_does_not_delay_the_next(tmp_path):
     async with bookie_on_small_disks(tmp_path) as w:
         await after_deletions_on_an_almost_full_disk(w)
         await write(w, 1, LIVE)
-        delete_missing, collector = LedgerDeletion.delete_missing, w.server.collector
+        delete_missing, was_paused = LedgerDeletion.delete_missing, asyncio.Event()
 
         def paused(*arguments, **options):
             asyncio.get_running_loop().block(30)
+            was_paused.set()
             return delete_missing(*arguments, **options)
 
         with patch.object(LedgerDeletion, "delete_missing", paused):
-            await collector.collect()
+            await was_paused.wait()
+        await asyncio.sleep(1)
         await delete(w, LIVE)
         await asyncio.sleep(30)
-        assert collector.status().grace_ledgers or LIVE not in w.held()
+        assert w.server.collector.status().grace_ledgers or LIVE not in w.held()
 
 
 async def test_adds_do_not_wait_for_the_disk_of_another_directory(tmp_path):
