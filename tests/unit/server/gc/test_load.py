@@ -35,3 +35,13 @@ async def test_a_wait_neither_lowers_the_recent_rate_nor_revives_an_earlier_one(
     assert load.is_waiting
     assert load.sustained_bytes_per_s == pytest.approx(sustained_bytes_per_s, rel=0.1)
     assert load.imminent_bytes == pytest.approx(3 * last_bytes_per_s, rel=0.1)
+
+
+async def test_a_burst_counts_at_once_although_it_waits_from_its_start():
+    statistics, waits = BookieStatistics(time.monotonic_ns), WaitTimes(time.monotonic_ns)
+    load = ClientLoad(statistics, waits)
+    statistics.adds.size_bytes += 1000
+    waits.begin(Resource.THROTTLE)
+    await asyncio.sleep(2)
+    load.sample()
+    assert (load.imminent_bytes, load.sustained_bytes_per_s) == (6000, pytest.approx(500, rel=0.01))
