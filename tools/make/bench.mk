@@ -8,7 +8,7 @@ bench: maven native ## compare with Apache BookKeeper; resumable, about 65 minut
 bench-volumes: maven native ## compare with Apache BookKeeper on slow volumes; about 30 minutes on an idle machine, needs root: BENCH="--setups hdd"
 	$(BIN)/python -m benchmarks.peers.volumes run $(or $(DIR),.cache/bench-volumes) $(BENCH)
 
-bench-full-volume: maven native ## the share of a small volume that bkctl's and Apache's bookie keep as live data; 11 minutes on an idle machine, needs root
+bench-full-volume: maven native ## the share of a volume that bkctl's and Apache's bookie keep as live data; 50 minutes on an idle machine, needs root and 12 GB of memory
 	$(BIN)/python -m benchmarks.peers.full_volume
 
 bench-curves: $(READY) ## plot the add rate as the work grows; half an hour on an idle machine, 60 GB of disk: DIR=.cache/bench
