@@ -7,7 +7,7 @@ import asyncio
 import logging
 from bisect import bisect_right
 from collections import Counter
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from itertools import chain, filterfalse
 from typing import NamedTuple, cast
 
@@ -220,9 +220,16 @@ class EntryCopier:
         return same
 
     async def store(
-        self, bookie_id: BookieId, ledger_id: LedgerId, master_key: bytes, bodies: Mapping[EntryId, bytes]
+        self,
+        bookie_id: BookieId,
+        ledger_id: LedgerId,
+        master_key: bytes,
+        bodies: Mapping[EntryId, bytes],
+        stored: Callable[[set[EntryId]], None] | None = None,
     ) -> BookKeeperError | None:
         """Send entries to a bookie as recovery adds, and wait until each is synced or rejected.
+
+        `stored` is called with the ids of the synced entries, as their responses arrive.
 
         Returns:
             The last rejection, or None if all entries were stored.
@@ -233,7 +240,7 @@ class EntryCopier:
         key = bookie_id, ledger_id
         if key not in self._routers:
             self._routers[key] = _BatchRouter()
-        router, batch = self._routers[key], _Batch(bodies)
+        router, batch = self._routers[key], _Batch(bodies, stored)
         channel = self._pool.channel(bookie_id, replication=True)
         channel.attach(ledger_id, router)
         router.deliver_stored()  # earlier responses do not count for this batch
@@ -380,7 +387,8 @@ def no_replica_error(
 class _Batch:
     """Tracks the responses to one batch of entries that was sent to a bookie."""
 
-    def __init__(self, entry_ids: Collection[EntryId]) -> None:
+    def __init__(self, entry_ids: Collection[EntryId], stored: Callable[[set[EntryId]], None] | None) -> None:
+        self._stored = stored
         self._unanswered = set(entry_ids)
         self._any_stored = False
         self._rejection: BookKeeperError | None = None
@@ -389,6 +397,8 @@ class _Batch:
     def adds_stored(self, entry_ids: set[int]) -> None:
         if not (own := self._unanswered & entry_ids):
             return
+        if self._stored is not None:
+            self._stored(own)
         self._any_stored = True
         self._unanswered -= own
         self._check()
