@@ -155,12 +155,13 @@ async def test_periods_end_before_an_add_is_rejected(tmp_path):
     async with bookie_on_small_disks(tmp_path) as w:
         await delete_one_by_one(w)
         w.volumes[0].fill_to(0.87)
-        order = []
+        ended = set()
         for _ in range(128):  # 8 MiB, of which 5 fit
             await write(w, 1, 4)
             await asyncio.sleep(0.1)
-            order += sorted({1, 2, 3, 9} - w.held() - set(order))
-        assert order == [3, 1, 2]
+            ended.add(frozenset({1, 2, 3, 9} - w.held()))
+        # The oldest deletions go first, and one step may need several of them.
+        assert sorted(ended - {frozenset()}, key=len) in ([{3}, {3, 1}, {3, 1, 2}], [{3, 1}, {3, 1, 2}])
 
 
 @pytest.mark.slow
