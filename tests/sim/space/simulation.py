@@ -160,7 +160,10 @@ class SpaceSimulation(Simulation):
         async def collect(bookie: FiniteBookie) -> None:
             with suppress_errno({errno.ENOSPC}):  # clients can fill so small a disk between two checks
                 await bookie.server.flush()
-            await bookie.server.collector.run_next(force=True)
+            collector = bookie.server.collector
+            await collector.run_next(force=True)
+            while "was lost" in (collector.status().error or ""):  # the day would have had further runs
+                await collector.run_next(force=True)
 
         for bookie in self.bookies:
             if bookie.server is not None:
