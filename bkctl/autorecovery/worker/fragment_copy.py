@@ -8,7 +8,8 @@ Invariants:
    current one.
 2. A bookie serves entries before it has synced them, but syncs the adds of a ledger in order. One entry is
    therefore written before the comparison, so that no crash brings back an older version of a compared entry,
-   and again after it, for the adds of a killed process that were still in flight.
+   and again if any was skipped, for the adds of a killed process that were still in flight.
+3. A copy that skips nothing writes each entry once, so that it stays within its claim of space.
 
 The caller verifies afterwards that the target has not deleted any entries meanwhile.
 """
@@ -68,6 +69,7 @@ class FragmentCopy:
         self._require_ledger = require_ledger
         self._statistics = statistics
         self._part_end = INVALID_ENTRY_ID  # entries up to this one are compared before they are written
+        self._has_skipped = False
 
     async def run(self, fragment: LedgerFragment, excused: EntrySet | None) -> EntrySet:
         """Sync the fragment's readable entries on the target, and return the unreadable ones.
@@ -83,7 +85,8 @@ class FragmentCopy:
             entries -= EntrySet.of_ranges(entries.step, (unreadable - excused).spans())
         readable = entries - unreadable
         missing = iter(readable) if unreadable else fragment.entry_ids()
-        has_part = excused is not None and await self._begin_comparison(readable)
+        if excused is not None and await self._begin_comparison(readable):
+            next(missing)
 
         async def copy_batch(batch: list[EntryId]) -> None:
             nonlocal unreadable
@@ -96,12 +99,12 @@ class FragmentCopy:
 
         batches = iter(lambda: list(islice(missing, sources.batch_entries)), [])  # their size adapts
         await for_each(copy_batch, batches, min(_BATCHES_AT_ONCE, entries.count // sources.batch_entries + 1))
-        if has_part:
+        if self._has_skipped:
             await self._end_comparison(readable.first)
         return unreadable
 
     async def _begin_comparison(self, entries: EntrySet) -> bool:
-        """Return whether the target may have some of the entries, and has synced them."""
+        """Write the first entry if the target may have some of them, and return whether it was written."""
         if entries.count <= SYNCING_WRITES:
             return False
         read_last = partial(self._copier.last_entry_id, self._target, self._sources.ledger_id)
@@ -112,9 +115,8 @@ class FragmentCopy:
             return False
         if last is None:  # the target may have been restarting, and the write shows that it is up now
             last = await read_last()
-        if last is None:  # slow reads must not prevent a repair, so all entries are written
-            return False
-        self._part_end = last
+        if last is not None:  # slow reads must not prevent a repair, so otherwise all entries are written
+            self._part_end = last
         return True
 
     async def _end_comparison(self, entry_id: EntryId) -> None:
@@ -133,6 +135,7 @@ class FragmentCopy:
             stored = await self._copier.identical(self._target, sources.ledger_id, sources.digester, compared)
         except BookieHandleNotAvailableError as error:
             raise TargetRejectedError(error) from error
+        self._has_skipped |= bool(stored)
         return {entry_id: body for entry_id, body in found.items() if entry_id not in stored}
 
     async def _copy_some(self, entry_ids: list[EntryId]) -> Salvage:

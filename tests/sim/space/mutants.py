@@ -103,8 +103,8 @@ MUTANTS = [
         "C12",
         "a copy starts without a margin for the overhead of storage",
         lambda: patch.object(space_account, "with_margin", lambda size_bytes: size_bytes),
-        "abandoned parts",
-        300,
+        "scenario",  # generated plans rarely have a copy that fits only without the margin
+        40,
     ),
     Mutant(
         "C13",

@@ -90,6 +90,13 @@ async def test_an_empty_target_receives_each_entry_once_and_is_not_compared():
         assert (move.target.blocks, move.target.reads) == ([sorted(move.expected)], [])
 
 
+async def test_a_target_with_only_later_entries_receives_each_entry_once():
+    async with move_with_part(share=0) as move:
+        move.part[100] = move.stale(100)
+        await move.run()
+        assert [n for block in move.target.blocks for n in block] == sorted(move.expected)
+
+
 async def test_a_complete_part_counts_only_after_its_bookie_has_acknowledged_a_sync(monkeypatch):
     async with move_with_part() as move:
 
@@ -147,4 +154,4 @@ async def test_entries_are_written_again_if_their_comparison_times_out(monkeypat
 
         monkeypatch.setattr(EntryCopier, "identical", while_unresponsive)
         await move.run()
-        assert (move.target.blocks, await move.is_named()) == ([[0], sorted(move.expected), [0]], True)
+        assert (move.target.blocks, await move.is_named()) == ([[0], sorted(move.expected)[1:]], True)
