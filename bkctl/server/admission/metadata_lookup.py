@@ -7,11 +7,13 @@ responds, and the client's timeout decides. `fence_lookup` and `denial_check` ha
 
 import asyncio
 import logging
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from functools import partial
 from typing import NamedTuple
 
 from bkctl.errors import BkctlError, IncorrectParameterError
+from bkctl.metadata.ledgers import LedgerResult
 from bkctl.metadata.retry import STORE_UNAVAILABLE
 from bkctl.metadata.store import MetadataStore
 from bkctl.runtime.batches import batched
@@ -99,33 +101,39 @@ class MetadataLookup:
                 _deliver(batch, ledger_id, IncorrectParameterError(f"no ledger can have the id {ledger_id}"))
         if self._needs_no_sync is not None:
             with suppress(BkctlError):  # the loop retries
-                await self._read(batch, [*batch], self._needs_no_sync)
+                await _deliver_all(batch, await self._fetch([*batch]), self._needs_no_sync)
         while batch:
             try:
-                await self._store.tree.sync(self._store.root)  # the connected server may lag behind
-                await self._read_all(batch)
+                await _deliver_all(batch, await self._fetch_synced([*batch]))
             except BkctlError as error:
                 log.debug("cannot read ledger metadata for waiting requests, retrying: %s", error)
+                if not isinstance(error, STORE_UNAVAILABLE):
+                    await self._read_singly(batch)
                 await asyncio.sleep(_RETRY_S)
 
-    async def _read_all(self, batch: _Batch) -> None:
-        try:
-            await self._read(batch, [*batch])
-        except STORE_UNAVAILABLE:
-            raise
-        except BkctlError:  # for example, one node denies access, which must not delay the other ledgers
-            for ledger_id in [*batch]:
-                with suppress(BkctlError):
-                    await self._read(batch, [ledger_id])
-            raise
+    async def _read_singly(self, batch: _Batch) -> None:
+        """Read each ledger alone, so that one node that denies access does not delay the others."""
+        for ledger_id in [*batch]:
+            with suppress(BkctlError):
+                await _deliver_all(batch, await self._fetch_synced([ledger_id]))
 
-    async def _read(
-        self, batch: _Batch, ledger_ids: list[LedgerId], is_valid: Callable[[Found], bool] = lambda _: True
-    ) -> None:
-        async for group in self._store.ledgers.read_many(ledger_ids):
-            for ledger_id, found in group:
-                if is_valid(found):
-                    _deliver(batch, ledger_id, found)
+    def _fetch_synced(self, ledger_ids: list[LedgerId]) -> Awaitable[list[list[LedgerResult]]]:
+        """Send a sync ahead of the read, because the connected server may lag behind."""
+        return self._store.tree.after_sync(self._store.root, partial(self._fetch, ledger_ids))
+
+    async def _fetch(self, ledger_ids: list[LedgerId]) -> list[list[LedgerResult]]:
+        return [group async for group in self._store.ledgers.read_many(ledger_ids)]
+
+
+async def _deliver_all(
+    batch: _Batch, groups: list[list[LedgerResult]], is_valid: Callable[[Found], bool] | None = None
+) -> None:
+    for number, group in enumerate(groups):
+        if number:
+            await asyncio.sleep(0)  # each result may release requests, which take the event loop's time
+        for ledger_id, found in group:
+            if is_valid is None or is_valid(found):
+                _deliver(batch, ledger_id, found)
 
 
 def _deliver(batch: _Batch, ledger_id: LedgerId, found: Found) -> None:
