@@ -6,12 +6,13 @@ one of them is renamed or changes its type.
 """
 
 from collections.abc import Callable, Mapping, Sequence
-from typing import Generic, Protocol, TypeAlias, TypeVar, final, type_check_only
+from typing import Any, Generic, Protocol, TypeAlias, TypeVar, final, type_check_only
 
 from _typeshed import ReadableBuffer
 
-# These three classes are part of the extension, which accepts no substitute for them.
+# These classes are part of the extension, which accepts no substitute for them.
 from bkctl.native.ledger_state import LedgerState
+from bkctl.runtime.histogram import Histogram
 from bkctl.storage.read_cache import ReadCache
 from bkctl.storage.write_cache import RecordIndex
 
@@ -189,23 +190,29 @@ def read_parts(parts: list[tuple[int, int, int]], /) -> list[bytes | int]:
 # The journal
 
 _Buffer: TypeAlias = bytes | bytearray | memoryview
-_Append = TypeVar("_Append", bound=tuple[Sequence[_Buffer], int, object, bool, *tuple[object, ...]])
-"""A journal append: its parts, their total size, a token, whether its sync is deferred, and other fields."""
+_Append = TypeVar("_Append", bound=tuple[Sequence[_Buffer], int, object, bool, object])
+"""A journal append: its parts, their total size, a token, whether its sync is deferred, and `placed`."""
 
 @final
 class GroupQueue(Generic[_Append]):
     """The journal's queue, which also performs group commits. Only one thread may take items.
 
-    The parts of a queued append must not change, and cannot be resized.
+    The parts of a queued append must not change, and cannot be resized. Only the event loop may queue
+    an `AddResponses` token, because that resumes its peer's `Outbox`.
     """
 
+    @property
+    def committed(self) -> int:
+        """The number of appends that `write_groups` has made durable."""
+    @property
+    def committed_bytes(self) -> int: ...
     def put(self, append: _Append | None, /) -> None: ...
     def put_all(self, appends: list[_Append], /) -> None:
         """Queue the appends at once, so that no group starts with only some of them."""
     def empty(self) -> bool: ...
     def get(self, timeout: float | None = None) -> _Append | None:
         """Return the next item. Raises `queue.Empty` after `timeout` seconds."""
-    def write_group(
+    def write_groups(
         self,
         fd: int,
         position: int,
@@ -216,20 +223,32 @@ class GroupQueue(Generic[_Append]):
         filler_size_at: int,
         commit_prefix: bytes,
         salt: int,
+        may_respond: bool,
         /,
-    ) -> tuple[list[_Append], int, int, int, int, int, int, int] | None:
-        """Wait for appends, and write and sync about `bytes_max` of them at `position`, without the GIL.
+    ) -> tuple[int, bool, int]:
+        """Wait for appends, and write and sync them from `position` on, without the GIL.
 
-        The group gets padding and a commit record, unless `filler_start` is empty. That record claims that
-        the file is synced up to `position`, which the caller must ensure.
+        A group has about `bytes_max` at most. It gets padding and a commit record, unless `filler_start` is
+        empty. That record claims that the file is synced up to the group, which the caller must ensure.
+
+        With `may_respond`, each sync is followed by `respond_to_adds`. The call returns once a token
+        remains, and otherwise after 20 ms or `bytes_max`. The caller must then call `collect`.
 
         Returns:
-            A `storage.journal.channel.WrittenGroup`, which is durable only if its errno is 0. It returns None
-            and leaves the items in the queue if the first one is None, deferred, empty or has too many parts,
-            if the group would pass `end` or need too much padding, or if the write fails.
+            The end of the durable groups, whether another call can continue, and the errno of a failed sync
+            or 0. It cannot continue if the first item is None, deferred, empty or has too many parts, if the
+            group would pass `end` or need too much padding, or if the write fails. Those items stay queued.
 
         Raises:
             ValueError: The alignment or the filler is invalid.
+        """
+    def collect(
+        self, journal_id: int, writes: Histogram, syncs: Histogram, left: list[Any], /
+    ) -> tuple[int, int, int]:
+        """Finish the appends that were committed since the last call. Any thread may call this.
+
+        It calls their `placed`, records the durations, and adds the tokens without a response to `left`.
+        It returns the number of groups, the size of their appends, and the end of the last one.
         """
 
 def write_synced(fd: int, buffers: list[_Buffer], offset: int, /) -> tuple[int, int]:
@@ -243,14 +262,47 @@ def write_synced(fd: int, buffers: list[_Buffer], offset: int, /) -> tuple[int, 
         ValueError: There are more than 1,024 buffers.
     """
 
+# Adds
+
+def receive_adds(bookie: object, buffer: bytearray, peer: object, size_bytes: int, /) -> None:
+    """Do what `server.requests.add_intake.receive_adds` does. The bookie's journals must be compiled.
+
+    `tests/sim/test_shortcuts.py` compares the two forms.
+    """
+
+def receive_buffer(
+    memory: object, peer: object, otherwise: Callable[[int], memoryview], size_hint: int, /
+) -> memoryview:
+    """Return `memory.room` if the peer `uses_credit` and memory is ample, and else call `otherwise`."""
+
 # Responses
 
-SENT_MAX: int
-"""`send_whole` sends nothing if the response and the bytes in flight together exceed this size."""
+_Data = TypeVar("_Data")
 
-def send_whole(fileno: Callable[[], int], unsent_bytes: Callable[[], int], response: bytes, /) -> bool:
-    """Send a response on a transport's socket completely or not at all, and return whether it was sent.
+@final
+class Outbox:
+    """The access of other threads to a connection's socket. Only the event loop may call its methods.
 
-    Any thread may call this, provided that both functions are compiled, because the GIL must not be released
-    between their calls and the send.
+    `unsent_bytes` returns the size of the transport's write buffer. `latency` records the responses to adds.
+    """
+
+    def __init__(self, fd: int, unsent_bytes: Callable[[], int], latency: Histogram, /) -> None: ...
+    def send(self, response: bytes, /) -> bool:
+        """Send a response completely or not at all, and return whether it was sent.
+
+        Nothing is sent while the transport has unsent bytes, or if more than 16 KiB would be in flight. If
+        the kernel still takes only a part, the socket is shut down.
+        """
+    def write(self, write: Callable[[_Data], None], data: _Data, /) -> None:
+        """Call a write method of the transport, and prevent sends until that has written everything."""
+    def close(self) -> None:
+        """Prevent all further sends. Call this before the descriptor is closed."""
+
+_Token = TypeVar("_Token")
+
+def respond_to_adds(tokens: list[_Token], is_busy: bool, /) -> list[_Token]:
+    """Send the responses of completed journal tokens through their peers' outboxes, and return the others.
+
+    It sends none if a token is no `AddResponses`, if a peer has no outbox, or if there are more than four
+    peers. While the journal `is_busy`, the limit is one peer, which takes no longer than waking the loop.
     """

@@ -19,14 +19,16 @@ _ON_LINUX = _LOADED and sys.platform == "linux"
 
 NEIGHBOURS = _loops.NEIGHBOURS if _LOADED else 66  # the Python forms work with any number
 REQUESTS_MAX = _loops.REQUESTS_MAX if _LOADED else 0
-SENT_MAX = _loops.SENT_MAX if _ON_LINUX else 0
 
 serve_reads = _loops.serve_reads if _LOADED else None
 fetch_reads = _loops.fetch_reads if _LOADED else None
 
 prepare_fetch = _loops.prepare_fetch if _ON_LINUX else None
 read_parts = _loops.read_parts if _ON_LINUX else None
-send_whole = _loops.send_whole if _ON_LINUX else None
+receive_adds = _loops.receive_adds if _ON_LINUX else None
+receive_buffer = _loops.receive_buffer if _ON_LINUX else None
+respond_to_adds = _loops.respond_to_adds if _ON_LINUX else None
 write_synced = _loops.write_synced if _ON_LINUX else None
 GroupQueue = _loops.GroupQueue if _ON_LINUX else None
 JobQueue = _loops.JobQueue if _ON_LINUX else None
+Outbox = _loops.Outbox if _ON_LINUX else None

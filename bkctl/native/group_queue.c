@@ -1,9 +1,9 @@
 /* The journal's queue, which also performs group commits. See storage/journal/writer.py for its use.
  *
- * It has those methods of queue.SimpleQueue that the journal uses. In addition, `write_group` waits, writes and syncs
- * without the GIL, so the journal thread needs the GIL only once per group, after the sync. */
+ * It has those methods of queue.SimpleQueue that the journal uses. In addition, `write_groups` waits, writes, syncs and
+ * responds without the GIL. It leaves the committed items in a list, whose bookkeeping `collect` does later. */
 
-#include "loops.h"
+#include "outbox.h"
 
 #ifdef __linux__
 
@@ -11,8 +11,10 @@
 
 #include <errno.h>
 #include <pthread.h>
+#include <stddef.h>
 
 enum { PARTS_MAX = 1000, FILLER_BYTES_MAX = 4096 + 128, COMMIT_BYTES = 36, NS_IN_S = 1000000000 };
+enum { UNCOLLECTED_NS_MAX = 20000000 }; /* `write_groups` returns after this time, or after a full group's bytes */
 
 /* One journal append, with the buffers of its parts. */
 typedef struct Item {
@@ -21,6 +23,9 @@ typedef struct Item {
     long long size_bytes;
     int plain; /* needs only a write and a sync */
     int count;
+    Response response; /* of its token */
+    long long position; /* in the file, once it is committed */
+    long long group_end, write_ns, sync_ns; /* set only in the last item of a committed group */
     Py_buffer parts[];
 } Item;
 
@@ -30,9 +35,12 @@ typedef struct {
     Item *first, *last;
     uint32_t puts;
     int waiting; /* the journal thread may be waiting for `puts` to change */
+    pthread_mutex_t committed_lock; /* guards the next two, and is held while their responses are sent */
+    Item *first_committed, *last_committed;
+    long long committed, committed_bytes; /* totals, which are accessed atomically */
 } GroupQueue;
 
-/* The arguments of `write_group`. */
+/* The arguments of `write_groups`. */
 typedef struct {
     int fd;
     long long position, end, bytes_max, alignment;
@@ -41,9 +49,10 @@ typedef struct {
     const unsigned char *commit_prefix;
     Py_ssize_t commit_prefix_bytes;
     unsigned long long salt;
+    int may_respond;
 } Target;
 
-/* The group that `write_group` wrote. */
+/* The group that `write_next` wrote. */
 typedef struct {
     Item *last;
     struct iovec parts[PARTS_MAX + 1];
@@ -58,6 +67,7 @@ static void free_item(Item *item)
 {
     while (item->count)
         PyBuffer_Release(&item->parts[--item->count]);
+    Py_XDECREF(item->response.outbox);
     Py_XDECREF(item->append);
     PyMem_Free(item);
 }
@@ -75,15 +85,15 @@ static int hold_parts(Item *item, PyObject *parts, Py_ssize_t count)
     return 1;
 }
 
-/* `append` is a tuple (parts, size in bytes, token, deferred, ...), or None. */
-static Item *new_item(PyObject *append)
+/* `append` is a tuple (parts, size in bytes, token, deferred, placed), or None. */
+static Item *new_item(PyObject *queue, PyObject *append)
 {
     PyObject *parts = NULL;
     Py_ssize_t count = 0;
     long long size_bytes = 0;
     int plain = 0;
     if (append != Py_None) {
-        if (!PyTuple_Check(append) || PyTuple_Size(append) < 4) {
+        if (!PyTuple_Check(append) || PyTuple_Size(append) < 5) {
             PyErr_SetString(PyExc_TypeError, "put: expected a journal append");
             return NULL;
         }
@@ -103,7 +113,11 @@ static Item *new_item(PyObject *append)
     item->append = Py_NewRef(append);
     item->size_bytes = size_bytes;
     item->plain = plain;
-    if (plain && !hold_parts(item, parts, count)) {
+    if (append == Py_None)
+        return item;
+    if ((plain && !hold_parts(item, parts, count))
+        || find_response(PyType_GetModuleState(Py_TYPE(queue)), PyTuple_GetItem(append, 2), &item->response) < 0
+        || (item->response.outbox && resume_outbox(item->response.outbox) < 0)) {
         free_item(item);
         return NULL;
     }
@@ -127,7 +141,7 @@ static void enqueue(GroupQueue *queue, Item *first, Item *last)
 
 static PyObject *put(PyObject *self, PyObject *append)
 {
-    Item *item = new_item(append);
+    Item *item = new_item(self, append);
     if (!item)
         return NULL;
     enqueue((GroupQueue *)self, item, item);
@@ -143,7 +157,7 @@ static PyObject *put_all(PyObject *self, PyObject *appends)
     }
     Item *first = NULL, *last = NULL;
     for (Py_ssize_t number = 0; number < PyList_Size(appends); number++) {
-        Item *item = new_item(PyList_GetItem(appends, number));
+        Item *item = new_item(self, PyList_GetItem(appends, number));
         if (!item)
             break;
         *(last ? &last->next : &first) = item;
@@ -206,7 +220,7 @@ static PyObject *get(PyObject *self, PyObject *arguments, PyObject *keywords)
     Py_BEGIN_ALLOW_THREADS
     wait_for_item(queue, timeout == Py_None ? NULL : &limit);
     Py_END_ALLOW_THREADS
-    if (!queue->first) { /* only this thread removes items */
+    if (is_empty(queue)) { /* only this thread removes items */
         PyObject *module = PyImport_ImportModule("queue");
         PyObject *empty = module ? PyObject_GetAttrString(module, "Empty") : NULL;
         if (empty)
@@ -224,7 +238,7 @@ static PyObject *get(PyObject *self, PyObject *arguments, PyObject *keywords)
 static PyObject *empty(PyObject *self, PyObject *unused)
 {
     (void)unused;
-    return PyBool_FromLong(!((GroupQueue *)self)->first);
+    return PyBool_FromLong(is_empty((GroupQueue *)self));
 }
 
 /* Add the next plain items to the group, up to its size limit. Return 0 if the first item is not plain. */
@@ -290,7 +304,6 @@ static int add_trailer(const Target *target, Group *group)
 /* Return whether a group was written. It is durable if group->sync_errno is 0. */
 static int write_next(GroupQueue *queue, const Target *target, Group *group)
 {
-    wait_for_item(queue, NULL);
     group->began_ns = monotonic_ns();
     if (!gather(queue, target, group) || !add_trailer(target, group)
         || target->position + group->size_bytes + group->filler_bytes > target->end)
@@ -303,53 +316,128 @@ static int write_next(GroupQueue *queue, const Target *target, Group *group)
     return 1;
 }
 
-/* Free the items, and return a list of their appends. */
-static PyObject *appends_of(Item *item)
+/* Move a durable group to the committed items, and try to send its responses. Return whether all were sent. */
+static int commit(GroupQueue *queue, Target *target, const Group *group)
 {
-    PyObject *appends = PyList_New(0);
-    while (item) {
-        Item *next = item->next;
-        if (appends && PyList_Append(appends, item->append) < 0)
-            Py_CLEAR(appends);
-        free_item(item);
-        item = next;
+    Item *first = take_until(queue, group->last);
+    Response *responses = NULL, **next = &responses;
+    long long count = 0;
+    for (Item *item = first; item; item = item->next, count++) {
+        item->position = target->position;
+        target->position += item->size_bytes;
+        *next = &item->response;
+        next = &item->response.next;
     }
-    return appends;
+    group->last->group_end = target->position += group->filler_bytes;
+    group->last->write_ns = group->written_ns - group->began_ns;
+    group->last->sync_ns = group->synced_ns - group->written_ns;
+    int is_busy = !is_empty(queue);
+
+    /* Whoever has seen a response finds its item in the totals, and in the next `collect`. */
+    pthread_mutex_lock(&queue->committed_lock);
+    *(queue->first_committed ? &queue->last_committed->next : &queue->first_committed) = first;
+    queue->last_committed = group->last;
+    __atomic_add_fetch(&queue->committed, count, __ATOMIC_SEQ_CST);
+    __atomic_add_fetch(&queue->committed_bytes, group->size_bytes, __ATOMIC_SEQ_CST);
+    int all_sent = target->may_respond && send_responses(responses, is_busy);
+    pthread_mutex_unlock(&queue->committed_lock);
+    return all_sent;
 }
 
-static PyObject *write_group(PyObject *self, PyObject *arguments)
+/* Commit groups until Python has work to do. Return 0 if the next group needs the Python path, or a sync has failed. */
+static int commit_groups(GroupQueue *queue, Target *target, Group *group)
 {
-    GroupQueue *queue = (GroupQueue *)self;
+    wait_for_item(queue, NULL);
+    int64_t until_ns = monotonic_ns() + UNCOLLECTED_NS_MAX;
+    long long until_position = target->position + target->bytes_max;
+    do {
+        if (!write_next(queue, target, group) || group->sync_errno)
+            return 0;
+        if (!commit(queue, target, group) || target->position >= until_position || group->synced_ns >= until_ns)
+            break;
+        wait_for_item(queue, &(struct timespec){.tv_nsec = (long)(until_ns - group->synced_ns)});
+    } while (!is_empty(queue));
+    return 1;
+}
+
+static PyObject *write_groups(PyObject *self, PyObject *arguments)
+{
     Target target;
-    if (!PyArg_ParseTuple(arguments, "iLLLLy#ny#K:write_group", &target.fd, &target.position, &target.end,
+    if (!PyArg_ParseTuple(arguments, "iLLLLy#ny#Kp:write_groups", &target.fd, &target.position, &target.end,
                           &target.bytes_max, &target.alignment, &target.start, &target.start_bytes, &target.size_at,
-                          &target.commit_prefix, &target.commit_prefix_bytes, &target.salt))
+                          &target.commit_prefix, &target.commit_prefix_bytes, &target.salt, &target.may_respond))
         return NULL;
     if (target.alignment < 1 || (target.start_bytes && (target.size_at < 0 || target.size_at + 4 > target.start_bytes))
         || target.start_bytes > FILLER_BYTES_MAX) {
-        PyErr_SetString(PyExc_ValueError, "write_group: invalid alignment or filler");
+        PyErr_SetString(PyExc_ValueError, "write_groups: invalid alignment or filler");
         return NULL;
     }
     Group *group = PyMem_Malloc(sizeof *group);
     if (!group)
         return PyErr_NoMemory();
-    int written;
+    group->sync_errno = 0;
+    int continues;
     Py_BEGIN_ALLOW_THREADS
-    written = write_next(queue, &target, group);
+    continues = commit_groups((GroupQueue *)self, &target, group);
     Py_END_ALLOW_THREADS
-    PyObject *result = NULL;
-    if (!written) {
-        result = Py_NewRef(Py_None);
-    } else {
-        PyObject *appends = appends_of(take_until(queue, group->last));
-        if (appends)
-            result = Py_BuildValue("NLLLLLLi", appends, group->size_bytes, target.position,
-                                   target.position + group->size_bytes + group->filler_bytes,
-                                   (long long)group->began_ns, (long long)group->written_ns,
-                                   (long long)group->synced_ns, group->sync_errno);
-    }
+    PyObject *result = Py_BuildValue("LNi", target.position, PyBool_FromLong(continues), group->sync_errno);
     PyMem_Free(group);
     return result;
+}
+
+static void free_items(Item *item)
+{
+    for (Item *next; item; item = next) {
+        next = item->next;
+        free_item(item);
+    }
+}
+
+/* Tell an append's `placed` callback where its records are. Return -1 on error. */
+static int report_place(const Item *item, PyObject *journal_id)
+{
+    PyObject *placed = PyTuple_GetItem(item->append, 4);
+    if (placed == Py_None)
+        return 0;
+    PyObject *position = PyLong_FromLongLong(item->position);
+    PyObject *result = position ? PyObject_CallFunctionObjArgs(placed, journal_id, position, NULL) : NULL;
+    Py_XDECREF(position);
+    Py_XDECREF(result);
+    return result ? 0 : -1;
+}
+
+static PyObject *collect(PyObject *self, PyObject *arguments)
+{
+    GroupQueue *queue = (GroupQueue *)self;
+    const Names *names = PyType_GetModuleState(Py_TYPE(self));
+    PyObject *journal_id, *writes, *syncs, *left;
+    if (!PyArg_ParseTuple(arguments, "OO!O!O!:collect", &journal_id, names->bucket_counts_type, &writes,
+                          names->bucket_counts_type, &syncs, &PyList_Type, &left))
+        return NULL;
+    pthread_mutex_lock(&queue->committed_lock);
+    Item *first = queue->first_committed;
+    queue->first_committed = NULL;
+    pthread_mutex_unlock(&queue->committed_lock);
+    long long groups = 0, size_bytes = 0, end = 0;
+    int failed = 0;
+    for (Item *item = first; item && !failed; item = item->next) {
+        size_bytes += item->size_bytes;
+        failed = report_place(item, journal_id) || finish_response(&item->response, PyTuple_GetItem(item->append, 2), left);
+        if (item->group_end && !failed) {
+            groups++;
+            end = item->group_end;
+            failed = record_value(writes, (unsigned long long)item->write_ns, 1)
+                     || record_value(syncs, (unsigned long long)item->sync_ns, 1);
+        }
+    }
+    free_items(first);
+    return failed ? NULL : Py_BuildValue("LLL", groups, size_bytes, end);
+}
+
+/* Return the total at this offset of the queue. */
+static PyObject *get_total(PyObject *self, void *offset)
+{
+    return PyLong_FromLongLong(__atomic_load_n((long long *)((char *)self + (size_t)offset), __ATOMIC_SEQ_CST));
 }
 
 static int initialize(PyObject *self, PyObject *arguments, PyObject *keywords)
@@ -360,6 +448,7 @@ static int initialize(PyObject *self, PyObject *arguments, PyObject *keywords)
         return -1;
     }
     pthread_mutex_init(&queue->lock, NULL); /* cannot fail on Linux */
+    pthread_mutex_init(&queue->committed_lock, NULL);
     return 0;
 }
 
@@ -367,22 +456,28 @@ static void deallocate(PyObject *self)
 {
     PyTypeObject *type = Py_TYPE(self);
     GroupQueue *queue = (GroupQueue *)self;
-    Py_XDECREF(appends_of(queue->first));
+    free_items(queue->first);
+    free_items(queue->first_committed);
     ((freefunc)PyType_GetSlot(type, Py_tp_free))(self);
     Py_DECREF(type);
 }
 
 static PyMethodDef methods[] = {
+    {"collect", collect, METH_VARARGS, NULL},
     {"empty", empty, METH_NOARGS, NULL},
     {"get", (PyCFunction)(void (*)(void))get, METH_VARARGS | METH_KEYWORDS, NULL},
     {"put", put, METH_O, NULL},
     {"put_all", put_all, METH_O, NULL},
-    {"write_group", write_group, METH_VARARGS, NULL},
+    {"write_groups", write_groups, METH_VARARGS, NULL},
     {NULL, NULL, 0, NULL},
 };
 
+#define TOTAL(name) {#name, get_total, NULL, NULL, (void *)offsetof(GroupQueue, name)}
+static PyGetSetDef properties[] = {TOTAL(committed), TOTAL(committed_bytes), {NULL, NULL, NULL, NULL, NULL}};
+
 static PyType_Slot slots[] = {
-    {Py_tp_dealloc, (void *)deallocate}, {Py_tp_init, (void *)initialize}, {Py_tp_methods, methods}, {0, NULL},
+    {Py_tp_dealloc, (void *)deallocate}, {Py_tp_init, (void *)initialize}, {Py_tp_methods, methods},
+    {Py_tp_getset, properties},          {0, NULL},
 };
 
 /* It needs no cyclic GC support, because its journal drains it when it stops. */

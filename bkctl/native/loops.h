@@ -40,7 +40,13 @@ enum { NEIGHBOURS = 66 }; /* consecutive ledger ids in one shard of a ShardedDic
     DO(ensemble_size) DO(first_entry_id) DO(format_version) DO(last_entry_id) DO(length) DO(password) DO(segments) \
     DO(state) DO(write_quorum_size) \
     DO(_being_deleted) DO(_deleted) DO(active) DO(fd) DO(flushing) DO(index) DO(last_entry) DO(ledgers) DO(parts) \
-    DO(read_cache) DO(view) DO(write_cache_hits)
+    DO(read_cache) DO(view) DO(write_cache_hits) DO(outbox) \
+    DO(_appended_bytes) DO(_journals) DO(_put) DO(_queue) DO(_written_appends) DO(accepts_adds) DO(account) DO(adds) \
+    DO(advanced) DO(appended) DO(backpressure) DO(by_ledger) DO(capacity) DO(coalescing) DO(coalescing_wait_ns) \
+    DO(committed) DO(credit) DO(directories) DO(extend) DO(held_bytes) DO(journal_logs) DO(lac_waiters) \
+    DO(low_usage_bytes) DO(moved_bytes) DO(now_ns) DO(overlapping_reads) DO(placements) DO(polled_fd) DO(process_read) \
+    DO(read_only) DO(reads_left) DO(received_adds) DO(room) DO(size_bytes) DO(statistics) DO(storage) \
+    DO(until_adjusted_bytes) DO(used) DO(uses_credit) DO(version2)
 
 #define DECLARE(name) PyObject *name;
 typedef struct {
@@ -48,6 +54,7 @@ typedef struct {
     PyObject *copy_context_function, *outcome_type, *run_callbacks_function; /* of outcome.c */
     PyObject *acks_type, *adds_type, *path_type, *pending_type; /* of fast_path.c */
     PyObject *append_queue_type; /* of append_queue.c */
+    PyObject *outbox_type; /* of outbox.c */
     PyObject *bucket_counts_type, *ledger_state_type, *located_fetch_type, *meter_type, *read_cache_type, *record_index_type;
 } Names;
 #undef DECLARE
@@ -324,10 +331,7 @@ PyObject *user_records(PyObject *module, PyObject *arguments);
 PyObject *verify_batch(PyObject *module, PyObject *arguments);
 PyObject *without_crc(PyObject *module, PyObject *entries);
 #ifdef __linux__
-extern PyType_Spec group_queue_spec, job_queue_spec, located_fetch_spec;
-
-/* With at most this many bytes in flight, the kernel has buffer space for the whole response of `send_whole`. */
-enum { SENT_MAX = 16384 };
+extern PyType_Spec group_queue_spec, job_queue_spec, located_fetch_spec, outbox_spec;
 
 /* The head of an object that a JobQueue runs without the GIL. `state` and `withdrawn` are accessed atomically. */
 enum { JOB_NEW, JOB_QUEUED, JOB_RUNNING, JOB_DONE };
@@ -358,7 +362,9 @@ int write_parts(int fd, struct iovec *parts, int count, off_t offset);
 
 PyObject *prepare_fetch(PyObject *module, PyObject *arguments);
 PyObject *read_parts(PyObject *module, PyObject *wanted);
-PyObject *send_whole(PyObject *module, PyObject *arguments);
+PyObject *receive_adds(PyObject *module, PyObject *arguments);
+PyObject *receive_buffer(PyObject *module, PyObject *arguments);
+PyObject *respond_to_adds(PyObject *module, PyObject *arguments);
 PyObject *write_synced(PyObject *module, PyObject *arguments);
 #endif
 

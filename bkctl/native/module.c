@@ -54,7 +54,9 @@ static PyMethodDef methods[] = {
 #ifdef __linux__
     {"prepare_fetch", prepare_fetch, METH_VARARGS, NULL},
     {"read_parts", read_parts, METH_O, NULL},
-    {"send_whole", send_whole, METH_VARARGS, NULL},
+    {"receive_adds", receive_adds, METH_VARARGS, NULL},
+    {"receive_buffer", receive_buffer, METH_VARARGS, NULL},
+    {"respond_to_adds", respond_to_adds, METH_VARARGS, NULL},
     {"write_synced", write_synced, METH_VARARGS, NULL},
 #endif
     {NULL, NULL, 0, NULL},
@@ -98,7 +100,7 @@ static int initialize(PyObject *module)
 #ifdef __linux__
     if (add_type(module, &group_queue_spec, NULL) < 0 || add_type(module, &job_queue_spec, NULL) < 0
         || add_type(module, &located_fetch_spec, &names->located_fetch_type) < 0
-        || PyModule_AddIntConstant(module, "SENT_MAX", SENT_MAX) < 0)
+        || add_type(module, &outbox_spec, &names->outbox_type) < 0)
         return -1;
 #endif
     if (PyModule_AddIntConstant(module, "NEIGHBOURS", NEIGHBOURS) < 0
@@ -120,6 +122,7 @@ static int traverse(PyObject *module, visitproc visit, void *arg)
     VISIT(ledger_state_type)
     VISIT(located_fetch_type)
     VISIT(meter_type)
+    VISIT(outbox_type)
     VISIT(outcome_type)
     VISIT(path_type)
     VISIT(pending_type)
@@ -142,6 +145,7 @@ static int clear(PyObject *module)
     CLEAR(ledger_state_type)
     CLEAR(located_fetch_type)
     CLEAR(meter_type)
+    CLEAR(outbox_type)
     CLEAR(outcome_type)
     CLEAR(path_type)
     CLEAR(pending_type)

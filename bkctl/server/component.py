@@ -55,9 +55,11 @@ class RunningBookie(Protocol):
     retained: RetainedLedgers
     saturation: SaturationMonitor
     scrubber: Scrubber | None
-    statistics: BookieStatistics
     storage: LedgerStorage
     watchdog: DiskWatchdog
+
+    @property
+    def statistics(self) -> BookieStatistics: ...
 
     def capacity(self) -> Capacity:
         """Return what the bookie still accepts."""

@@ -1,7 +1,7 @@
 """Delivers a journal thread's callbacks, such as completed syncs and failures, to the event loop.
 
 The event loop normally sends the responses. Only the responses to a few peers are sent from the journal
-thread, because at low add rates waking the loop is most of the work.
+thread, through their outboxes, because at low add rates waking the loop is most of the work.
 
 Invariants:
 
@@ -16,14 +16,16 @@ import asyncio
 from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from functools import partial
 from itertools import pairwise
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from bkctl.native import extension
+from bkctl.runtime.histogram import Histogram
 from bkctl.server.bookie import Bookie, Token
 
-_send_whole = extension.send_whole
+if TYPE_CHECKING:
+    from bkctl.native._loops import Outbox
+
 # Callback tokens per event loop iteration; each takes 10 to 50 us. Adds are not counted, because they are
 # cheap, and no per-connection limit would bound how many of them queue up here.
 _CALLS_AT_ONCE = 16
@@ -45,15 +47,22 @@ class JournalCallbacks:
         self._finished = 0  # calls finished; changed only by the event loop
         self._later: deque[_PostedCall] = deque()  # calls left for later iterations of the loop
 
+    def may_respond(self) -> bool:
+        """Return whether the journal thread may send responses itself. Runs on that thread."""
+        return self._posted == self._finished and not self._bookie().backpressure.is_waiting
+
     def completed(self, tokens: list[Token]) -> None:
         """Respond to completed tokens directly, or pass them to the event loop.
 
         Runs on the journal thread.
         """
-        left = self._bookie().respond_directly(tokens) if self._posted == self._finished else tokens
-        if left is None:
+        left = tokens
+        has_calls = any(map(callable, tokens))
+        if tokens and not has_calls and extension.respond_to_adds is not None and self.may_respond():
+            left = extension.respond_to_adds(tokens, self._bookie().has_queued_records)
+        if not left and not self._bookie().backpressure.is_waiting:
             return
-        if not any(map(callable, left)):
+        if not has_calls:
             self._post_all([(self._complete, (left,), 0)])
             return
         calls = [at for at, token in enumerate(left) if callable(token)]
@@ -92,13 +101,12 @@ class JournalCallbacks:
                 self._loop.call_soon(self._run_some)
 
 
-def direct_sender(transport: asyncio.BaseTransport) -> Callable[[bytes], bool] | None:
-    """Return a thread-safe function that sends a short response completely, or returns False.
+def outbox_for(transport: asyncio.Transport, latency: Histogram) -> "Outbox | None":
+    """Return an outbox for the transport's socket, or None if only the event loop may send.
 
-    Returns None if only the event loop may send. That is the case without the C extension, and for transports
-    other than uvloop's, because `send_whole` relies on their methods being compiled.
+    It needs the C extension and uvloop, which calls `connection_lost` before it closes the descriptor.
     """
-    if _send_whole is None or not type(transport).__module__.startswith("uvloop."):
+    if extension.Outbox is None or not type(transport).__module__.startswith("uvloop."):
         return None
-    unsent_bytes = transport.get_write_buffer_size  # type: ignore[attr-defined]
-    return partial(_send_whole, transport.get_extra_info("socket").fileno, unsent_bytes)
+    fd = transport.get_extra_info("socket").fileno()
+    return extension.Outbox(fd, transport.get_write_buffer_size, latency)

@@ -1,7 +1,10 @@
 """A client connection as the bookie's operations see it, and the pausing of such connections."""
 
 from collections.abc import Callable
-from typing import Protocol
+from typing import TYPE_CHECKING, Protocol
+
+if TYPE_CHECKING:
+    from bkctl.native._loops import Outbox
 
 
 class Pausable(Protocol):
@@ -18,15 +21,10 @@ class Peer(Pausable, Protocol):
 
     closed: bool
     identified: bool  # it has named this bookie in an identity request, which only bkctl's client sends
+    outbox: "Outbox | None"  # through which a journal thread may respond
     version2: bool  # set permanently once the peer has sent a v2 frame
 
     def send(self, data: bytes) -> None: ...
-
-    def send_whole(self, data: bytes) -> bool:
-        """Send a short response completely or not at all, from any thread.
-
-        Returns False if nothing was sent, in which case the event loop must send it.
-        """
 
     def drop(self) -> None:
         """Close the connection at once."""

@@ -77,6 +77,7 @@ from bkctl.server.rollback.retained import RetainedLedgers
 from bkctl.server.saturation.monitor import SaturationMonitor
 from bkctl.server.scrub.service import Scrubber
 from bkctl.server.state_publisher import StatePublisher
+from bkctl.server.statistics import BookieStatistics
 from bkctl.server.tasks import BookieTasks
 from bkctl.storage.checkpoint import Checkpointer
 from bkctl.storage.journal.settings import JournalSettings
@@ -229,7 +230,6 @@ class BookieServer:
             checkpoint_wanted,
             OverwriteLookup(self.guard, peers, tasks.spawn),
         )
-        self.statistics = self.bookie.statistics
         self.successions: Successions = Successions(
             context.bookie_id, self.bookie, self.deletions, self.flush, tasks.spawn
         )
@@ -321,6 +321,10 @@ class BookieServer:
             self.collector.free_for_repairs([awaited_bytes[pool] for pool in capacity.directory_pools])
         return capacity
 
+    @property
+    def statistics(self) -> BookieStatistics:
+        return self.bookie.current_statistics()
+
     async def flush(self) -> None:
         """Take a checkpoint; see `CheckpointSchedule.take`."""
         await self._checkpoints.take()
@@ -332,6 +336,7 @@ class BookieServer:
         return self._context.environment.new_journal(
             settings,
             completed=calls.completed,
+            may_respond=calls.may_respond,
             failed=partial(calls.post, self._journal_failed, settings.directory),
             stalled=partial(calls.post, self._journal_stalled, number),
             resumed=partial(calls.post, self._journal_resumed, number),

@@ -287,6 +287,11 @@ class DirectoryStorage(LedgerStates["DirectoryStorage"]):
         """Return whether the active write cache has gathered enough for a flush (event loop)."""
         return self.active.load_bytes > self.cache_policy.due_bytes
 
+    @property
+    def load_until_due_bytes(self) -> int:
+        """Return how much the active cache's load can grow until a flush is due or adds wait (event loop)."""
+        return min(self.cache_policy.due_bytes, self.fill_limit_bytes) - self.active.load_bytes
+
     def adjust_cache(self, now_s: float) -> None:
         """Apply the cache policy to the progress of the flush and the speed of the disk (event loop)."""
         policy, frozen, flushed_bytes = self.cache_policy, self._frozen, 0

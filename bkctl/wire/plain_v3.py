@@ -1,12 +1,13 @@
-"""Fast decoding of plain v3 adds and reads, which the Java client sends by default.
+"""Fast decoding of plain v3 adds, reads and long polls, which the Java client sends by default.
 
     frame        length 4 | 0A size | header | tag | size | addRequest or readRequest
     header       08 version 3 | 10 operation | 18 txnId
     addRequest   08 ledgerId | 10 entryId | 1A 14 master key 20 | 22 size | entry
     readRequest  08 ledgerId | 10 entryId
+    long poll    08 ledgerId | 10 entryId -1 | 20 previousLAC | 28 timeOut | A0 06 flag ENTRY_PIGGYBACK
 
 A request is *plain* if its fields are in numerical order, as every known client writes them, and it has no
-priority, flags or further fields. All other requests are decoded by the slower protobuf runtime.
+priority or further fields. All other requests are decoded by the slower protobuf runtime.
 """
 
 import re
@@ -23,6 +24,12 @@ _ADD = re.compile(
     re.DOTALL,
 )
 _READ = re.compile(rb"\x0a(.)(\x08\x03\x10\x01\x18%b)\xa2\x06(.)(\x08%b\x10%b)" % ((_NUMBER,) * 3), re.DOTALL)
+POLL_END = b"\xa0\x06\x02"
+_POLL = re.compile(
+    rb"\x0a(.)(\x08\x03\x10\x01\x18%b)\xa2\x06(.)(\x08%b\x10\xff{9}\x01\x20%b\x28%b%b)"
+    % (*(_NUMBER,) * 4, POLL_END),
+    re.DOTALL,
+)
 _READ_HEADER = b"\x08\x03\x10\x01\x18"
 _HEADER_AT = LENGTH_BYTES + 2
 _MASK = 0xFFFF_FFFF_FFFF_FFFF  # negative numbers are encoded in 64 bits
@@ -45,6 +52,31 @@ class PlainAdd(NamedTuple):
 
 PlainRead = tuple[int, bytes, bytes, int]
 """A decoded plain read: the ledger id, the entry key, the header to echo, and the end of the frame."""
+
+
+class PollRequest(NamedTuple):
+    """A long poll, which need not be plain."""
+
+    txn_id: int
+    ledger_id: int
+    previous_lac: int
+    timeout_ms: int
+    wants_entry: bool  # it asks for the entry after `previous_lac`
+    body: bytes  # the encoded request, for the responses that are not served from a cache
+
+
+def plain_poll(body: bytes) -> PollRequest | None:
+    """Decode a frame without its length. Return None if it is not a plain long poll."""
+    found = _POLL.fullmatch(body)
+    if found is None:
+        return None
+    header_bytes, header, txn_id, read_bytes, read, *numbers = found.groups()
+    ledger_id, previous_lac, timeout_ms = map(_number, numbers)
+    if header_bytes[0] != len(header) or read_bytes[0] != len(read) or max(ledger_id, timeout_ms) > ID_MAX:
+        return None
+    if previous_lac > ID_MAX:
+        previous_lac -= _MASK + 1
+    return PollRequest(_number(txn_id), ledger_id, previous_lac, timeout_ms, True, body)
 
 
 def plain_add(buffer: bytearray, position: int, end: int) -> PlainAdd | None:

@@ -42,6 +42,7 @@ from bkctl.server.requests.reads import LAST_ENTRY, ReadProcessor
 from bkctl.server.requests.v2 import RequestProcessor
 from bkctl.server.requests.v3 import RequestProcessorV3
 from bkctl.storage.cache_policy import CachePolicy
+from bkctl.storage.corruption_reports import CorruptionReports
 from bkctl.storage.device.directory_io import DirectoryIo
 from bkctl.storage.device.scheduler import Scheduler
 from bkctl.storage.directory_storage import DirectoryStorage, LedgerDescriptor
@@ -80,7 +81,8 @@ class SimJournal:
         self._queue: list[tuple[bytes, Any]] = []
         self._writing: list[tuple[bytes, Any]] = []
         self._is_held = False
-        self.queued_bytes = 0
+        self.queued_bytes = self.unwritten = 0
+        self.is_compiled = False
 
     def append(
         self, parts: Sequence[Any], token: Any, *, deferred: bool = False, placed: object = None
@@ -172,16 +174,17 @@ class _Directory(DirectoryStorage):
         self.journal_logs = None
         self.cache_policy = CachePolicy(2 * _CACHE_BYTES, 0)
         self.overflow = ReplayOverflow(None)  # type: ignore[arg-type]
+        self.corruption = CorruptionReports()
         self.held_bytes = 0
         self.write_cache_hits = 0
         self.loader = _Loader(self)
 
 
 class MemoryStorage(LedgerStorage):
-    """One directory without files."""
+    """Directories without files."""
 
-    def __init__(self) -> None:
-        self.directories = (_Directory(),)
+    def __init__(self, count: int = 1) -> None:
+        self.directories = tuple(_Directory() for _ in range(count))
         self.shared_pool = InlineExecutor()  # type: ignore[assignment]
         self._keyless = Counter()
         self._only_journaled = set()
@@ -198,12 +201,12 @@ class _HookedBookie(Bookie):
 
     node: "BookieNode"
 
-    def process_adds(self, peer: Any, buffer: bytearray, view: memoryview, position: int, end: int) -> int:
+    def store_run(self, peer: Any, descriptor: Any, buffer: bytearray, position: int, end: int) -> Any:
         recovery = int.from_bytes(buffer[position + 6 : position + 8]) & RECOVERY_ADD
-        taken = super().process_adds(peer, buffer, view, position, end)
+        taken, size_bytes = super().store_run(peer, descriptor, buffer, position, end)
         if taken > position:
             self._taken(bool(recovery), [entry_id for entry_id, _ in entries_in(buffer[position:taken])])
-        return taken
+        return taken, size_bytes
 
     def add_entry(self, *arguments: Any, recovery: bool, **named: Any) -> bool:
         taken = super().add_entry(*arguments, recovery=recovery, **named)
@@ -507,13 +510,12 @@ class BookieNode:
     def add(self, frames: bytes, respond: Callable[[int, BookKeeperError | None], None]) -> None:
         """Process complete v2 add frames, and call `respond(entry id, error or None)` once for each."""
         buffer = bytearray(frames)
-        view = memoryview(buffer)
         peer = _Peer(respond)
         for start, end in list(frames_in(frames)):
             if start < peer.taken:
                 continue
             try:
-                peer.taken = self.bookie.process_adds(peer, buffer, view, start, len(buffer))
+                peer.taken = self.bookie.process_adds(peer, buffer, start, len(buffer))
                 assert peer.taken > start, "the write cache of a simulated bookie is full"
             except FenceCheckPendingError as first:
                 self._hold(peer, first.ledger_id, partial(self.add, frames[start:end], respond))

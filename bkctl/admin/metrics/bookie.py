@@ -102,7 +102,7 @@ class BookieMetrics:
             self._summaries.write(out, "bookie_journal_JOURNAL_SYNC", statistics.sync, 0, labels)
             self._summaries.write(out, "bookie_journal_JOURNAL_FLUSH_LATENCY", statistics.write, 0, labels)
             out.counter("bookie_journal_JOURNAL_WRITE_BYTES", statistics.size_bytes, labels)
-            out.gauge("bookie_journal_JOURNAL_QUEUE_SIZE", journal.appended - journal.written, labels)
+            out.gauge("bookie_journal_JOURNAL_QUEUE_SIZE", journal.unwritten, labels)
             unsynced = max(journal.written - journal.synced, 0)
             out.gauge("bookie_journal_JOURNAL_FORCE_WRITE_QUEUE_SIZE", unsynced, labels)
             out.gauge("bookie_journal_JOURNAL_MEMORY_USED", max(journal.queued_bytes, 0), labels)

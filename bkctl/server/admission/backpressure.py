@@ -1,12 +1,15 @@
 """Pauses the writers that a bookie has no capacity for, and resumes them in the same order.
 
 A writer waits for a write cache, for a journal queue, or for space on a disk (`space_wait`). The bookie does
-not read from its connection meanwhile.
+not read from its connection meanwhile. As long as no limit is near, writers get a credit instead, with which
+their adds need no check of the limits; see `requests.add_intake`.
 """
 
 import math
 from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field
 
+from bkctl.formats.entry import HEADER_BYTES
 from bkctl.server.admission.space_wait import SpaceWait
 from bkctl.server.peer import Pausable, PausedPeers, Peer
 from bkctl.server.saturation.rule import Resource
@@ -15,6 +18,33 @@ from bkctl.server.statistics import BookieStatistics
 from bkctl.storage.directory_storage import DirectoryStorage, LedgerDescriptor
 from bkctl.storage.journal.writer import Journal
 from bkctl.storage.ledger_storage import LedgerStorage
+from bkctl.storage.write_cache import ENTRY_OVERHEAD_BYTES
+
+# The credit is small, because a limit that has fallen since the grant can be exceeded by that much.
+CREDIT_BYTES_MAX = 256 << 10
+_CREDIT_READS = 64  # the coalescer learns of the arrivals only when the credit is renewed
+_LOAD_PER_BYTE_MAX = 1 + ENTRY_OVERHEAD_BYTES // HEADER_BYTES  # in a write cache, for empty entries
+
+
+@dataclass(slots=True)
+class Credit:
+    """What writers may still add before the limits are checked again.
+
+    Attributes:
+        size_bytes: The bytes of records, for each directory.
+        reads_left: The number of socket reads.
+        overlapping_reads: How many reads have found earlier adds still waiting for their journal.
+    """
+
+    size_bytes: dict[DirectoryStorage, int] = field(default_factory=dict)
+    reads_left: int = _CREDIT_READS
+    overlapping_reads: int = 0
+
+    def take_reads(self) -> tuple[int, int]:
+        """Return the number of reads since the last call, and how many of them have overlapped."""
+        counts = _CREDIT_READS - self.reads_left, self.overlapping_reads
+        self.reads_left, self.overlapping_reads = _CREDIT_READS, 0
+        return counts
 
 
 class Backpressure:
@@ -38,6 +68,7 @@ class Backpressure:
     ) -> None:
         self.queued_bytes_max = queued_bytes_max
         self.is_waiting = False
+        self.credit = Credit()
         self.write_cache_waits = 0
         self.waits = WaitTimes(statistics.now_ns)
         self._storage = storage
@@ -47,6 +78,7 @@ class Backpressure:
         self._space_wait = SpaceWait(self.waits)
         self._callbacks: list[Callable[[], None]] = []
         self._allowed_bytes: dict[DirectoryStorage, float] = {}  # what writers may still add
+        self._granted_bytes: dict[DirectoryStorage, int] = {}
         self._short: set[DirectoryStorage] = set()  # whose writers have been paused for space
 
     @property
@@ -76,13 +108,38 @@ class Backpressure:
         if not directory.active.has_capacity(record_bytes):  # otherwise the running flush raises the limit
             self._request_checkpoint()
 
+    def grant_credit(self) -> None:
+        """Let writers add as much as can neither make a flush due, nor fill a journal's queue or a disk."""
+        self.revoke_credit()
+        room_bytes = CREDIT_BYTES_MAX
+        for journal in self._journals:  # each directory may use the same journal
+            free_bytes = (self.queued_bytes_max - journal.queued_bytes) // len(self._storage.directories)
+            room_bytes = min(room_bytes, free_bytes)
+        for directory in self._storage.directories:
+            cache_bytes = directory.load_until_due_bytes // _LOAD_PER_BYTE_MAX
+            allowed_bytes = self._allowed_bytes.get(directory, math.inf)
+            self._granted_bytes[directory] = int(max(0, min(room_bytes, cache_bytes, allowed_bytes)))
+        self.credit = Credit(self._granted_bytes.copy())
+
+    def revoke_credit(self) -> None:
+        """End the credit, and charge what writers have used to their directories' allowances."""
+        for directory, granted_bytes in self._granted_bytes.items():
+            if directory in self._allowed_bytes:
+                self._allowed_bytes[directory] -= granted_bytes - self.credit.size_bytes[directory]
+        self._granted_bytes, self.credit.size_bytes = {}, {}
+
+    def note_stored(self, directory: DirectoryStorage) -> None:
+        """Request a flush if one is due after entries were stored without the credit, and revoke that."""
+        self.revoke_credit()
+        if directory.is_flush_due:
+            self._request_checkpoint()
+
     def note_added(self, peer: Peer, descriptor: LedgerDescriptor, writer_bytes: int) -> None:
-        """Request a flush if one is due after a peer's adds, and pause the peer if it has reached a limit.
+        """Call `note_stored` after a peer's adds, and pause the peer if it has reached a limit.
 
         `writer_bytes` is 0 for recovery adds. These never wait for space; copies have their own limit.
         """
-        if (directory := descriptor.directory).is_flush_due:
-            self._request_checkpoint()
+        self.note_stored(directory := descriptor.directory)
         journal = self._journals[descriptor.ledger_id % len(self._journals)]
         if journal.queued_bytes > self.queued_bytes_max:
             self.waits.begin(Resource.JOURNAL, self._journals.index(journal))
@@ -96,6 +153,7 @@ class Backpressure:
 
     def limit_adds(self, sizes: Mapping[DirectoryStorage, float]) -> None:
         """Let peers wait for space once a directory has received so many more bytes, until the next call."""
+        self.revoke_credit()
         self._allowed_bytes = dict(sizes)
         if any(sizes.get(directory, math.inf) > 0 for directory in self._short):
             self._short.clear()  # the writers of a directory that is still short wait again after one read

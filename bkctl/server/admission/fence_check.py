@@ -151,6 +151,10 @@ class FenceCheck:
         self._watched: dict[LedgerId, asyncio.Event] = {}
         self._valid: tuple[LedgerId, AddVerdict] | None = None
 
+    def has_verdict(self, ledger_id: int) -> bool:
+        """Return whether the held adds of this ledger are being processed."""
+        return self._valid is not None and self._valid[0] == ledger_id
+
     def check(self, ledger_id: LedgerId) -> AddVerdict:
         """Return the current verdict. Raises FenceCheckPendingError if the add must be held."""
         if self._valid is None or self._valid[0] != ledger_id:

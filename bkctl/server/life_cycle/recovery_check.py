@@ -53,6 +53,10 @@ class RecoveryCheck:
                 ledger_id, partial(self._on_found, ledger_id), partial(on_overdue, ledger_id)
             )
 
+    def is_settled(self, ledger_id: int) -> bool:
+        """Return whether no check of the ledger is in progress, and the last one has not failed."""
+        return ledger_id not in self._waiting and ledger_id not in self._errors
+
     def when_checked(self, ledger_id: LedgerId, then: Completion) -> None:
         """Call `then` once no check of the ledger is in progress."""
         if ledger_id in self._waiting:

@@ -86,4 +86,7 @@ def decide(request: Request, stages: Container[Stage]) -> tuple[Stage, Outcome]:
 
     `stages` must include one of STORED, REMOVED and UNUSED.
     """
-    return next(cell for cell in _COLUMNS[request] if cell[0] in stages)
+    for cell in _COLUMNS[request]:  # a generator would take twice as long
+        if cell[0] in stages:
+            break
+    return cell

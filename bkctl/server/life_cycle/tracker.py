@@ -92,6 +92,12 @@ class LifeCycles:
         stage, outcome = decide(request, self.stages(ledger_id, entry_id))
         return _ERRORS[outcome](f"ledger {ledger_id}: {stage.value}") if outcome in _ERRORS else None
 
+    def may_recover(self, ledger_id: int, entry_id: int) -> bool:
+        """Return whether both a fence of the ledger and a recovery's read of the entry are allowed."""
+        stages = self.stages(ledger_id, entry_id)
+        outcomes = decide(Request.FENCE, stages)[1], decide(Request.RECOVER, stages)[1]
+        return outcomes == (Outcome.ALLOW, Outcome.ALLOW)
+
     def require(self, request: Request, ledger_id: int) -> None:
         """Raise the error with which the request fails, if it does."""
         if error := self.error(request, ledger_id):

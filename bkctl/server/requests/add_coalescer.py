@@ -74,16 +74,14 @@ class AddCoalescer:
         self._policy = CoalescingPolicy()
         self._statistics = bookie.statistics
         self._interval_began_s = 0.0
-        self._seen_adds = 0  # the bookie's total after the previous socket read
         self._mixed_adds = 0  # received from mixed connections in this interval
         self._polled: dict[int, CoalescedPeer] = {}  # by file descriptor
         self._poll = select.poll()
         self._call_later = asyncio.get_running_loop().call_later  # the lookup makes a system call
 
-    def on_received(self, peer: CoalescedPeer) -> None:
-        """Note that the data of one socket read has been processed."""
+    def on_received(self, peer: CoalescedPeer, adds: int) -> None:
+        """Note that the general path has processed one socket read, which had this many adds."""
         state, bookie = peer.coalescing, self._bookie
-        adds, self._seen_adds = bookie.received_adds - self._seen_adds, bookie.received_adds
         if state.polled_fd is not None:
             return
         now_s = self._now_s()
@@ -93,7 +91,9 @@ class AddCoalescer:
         if mixed and not adds:
             return
         if not self._statistics.coalescing:
-            if not self._policy.should_start(now_s, self._seen_adds, overlapping=bookie.adds_overlap):
+            reads, overlapping = bookie.backpressure.credit.take_reads()
+            overlapping += bookie.adds_overlap
+            if not self._policy.should_start(now_s, bookie.received_adds, reads + 1, overlapping):
                 return
             self._statistics.coalescing, self._interval_began_s = True, now_s
             self._call_later(self._interval_s, self._end_interval)

@@ -88,7 +88,6 @@ class ConnectionMemory:
         "_loads",
         "_memory",
         "_moved_before",
-        "_moved_bytes",
         "_moved_s",
         "_owner",
         "_polls_bytes",
@@ -98,6 +97,7 @@ class ConnectionMemory:
         "_taken",
         "_transport",
         "held_bytes",
+        "moved_bytes",
         "overflow_count",
         "response_bytes",
     )  # fmt: skip
@@ -120,7 +120,7 @@ class ConnectionMemory:
         self._largest_bytes = 0
         self._taken = False  # the peer has read a response
         self._begun = False  # a frame is partially received
-        self._moved_bytes = 0  # received or sent
+        self.moved_bytes = 0  # received or sent
         self._moved_before = -1
         self._moved_s = 0.0
 
@@ -142,7 +142,7 @@ class ConnectionMemory:
     @property
     def silent(self) -> bool:
         """Whether the peer has sent nothing yet."""
-        return not self._moved_bytes
+        return not self.moved_bytes
 
     @property
     def is_rationed(self) -> bool:
@@ -150,25 +150,21 @@ class ConnectionMemory:
 
         That applies while memory is exhausted, until the peer has moved more than its own buffers can hold.
         """
-        return self._memory.is_exhausted and self._moved_bytes < _PROOF_BYTES
+        return self._memory.is_exhausted and self.moved_bytes < _PROOF_BYTES
 
     # -- accounting ------------------------------------------------------------------------------
 
     def received(self, came_bytes: int, held_bytes: int, *, begun: bool) -> None:
         """Account for input, of which `held_bytes` are unprocessed. `begun` means that a frame is partial."""
-        self._moved_bytes += came_bytes
+        self.moved_bytes += came_bytes
         self._begun = begun
         if held_bytes != self._received_bytes:
             self._received_bytes = held_bytes
             self._count()
 
-    def moved(self, came_bytes: int) -> None:
-        """Count input that was processed immediately."""
-        self._moved_bytes += came_bytes
-
     def sent(self, size_bytes: int) -> None:
         """Account for a response that was written to the transport."""
-        self._moved_bytes += size_bytes
+        self.moved_bytes += size_bytes
         transport = self._transport
         if not self._sent_bytes and (transport is None or not transport.get_write_buffer_size()):
             self._taken = True
@@ -323,7 +319,7 @@ class ConnectionMemory:
     def stalled_seconds(self, now_s: float, progress_bytes: int) -> float:
         self._count()
         unsent_bytes = self._unsent_bytes()
-        moved_bytes = self._moved_bytes - unsent_bytes - (self._in_kernel_bytes() if unsent_bytes else 0)
+        moved_bytes = self.moved_bytes - unsent_bytes - (self._in_kernel_bytes() if unsent_bytes else 0)
         waits = unsent_bytes or (self._begun and not self._owner.paused)
         if not waits or self._moved_before < 0 or abs(moved_bytes - self._moved_before) >= progress_bytes:
             self._moved_before, self._moved_s = moved_bytes, now_s

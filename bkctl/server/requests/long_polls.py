@@ -1,8 +1,9 @@
 """Long polls: reads that wait until a ledger's LAC exceeds the reader's, or the ledger is fenced.
 
-One run of adds can wake thousands of polls. Their responses are started a few at a time, round-robin among
-peers, so that the event loop serves other requests in between. Only a few responses per peer are loaded
-concurrently; otherwise thousands would complete at once and delay the reads of other peers.
+An add that wakes a few polls responds to them at once. But one run of adds can wake thousands. Their
+responses are started a few at a time, round-robin among peers, so that the event loop serves other requests
+in between. Only a few responses per peer are loaded concurrently; otherwise thousands would complete at once
+and delay the reads of other peers.
 """
 
 import asyncio
@@ -11,46 +12,38 @@ from collections.abc import Callable
 from functools import partial
 
 from bkctl.errors import TooManyRequestsError
-from bkctl.formats.pb import wire_pb2 as pb
-from bkctl.server.lac_waiters import LacWaiters, Waiter
+from bkctl.runtime.deadlines import Deadlines
+from bkctl.server.lac_waiters import LacWaiters
 from bkctl.server.requests.read_peer import ReadPeer
+from bkctl.wire.plain_v3 import PollRequest
 
 _WAIT_MS_MAX = 3_600_000
 _EARLY_EXPIRY_S = 0.5  # not at once, because the reader repeats its poll without a delay
 _RESPONSES_PER_ITERATION = 4  # per event loop iteration; each may read from disk
 _LOADING_MAX = 16  # concurrent responses per peer
 
-PollResponder = Callable[[ReadPeer, pb.Request, bool], "asyncio.Future[None] | None"]
+PollResponder = Callable[[ReadPeer, PollRequest, bool], "asyncio.Future[None] | None"]
 """Responds to a poll, or returns the task that will. The flag is True if the LAC has advanced."""
 
 
 class _Poll:
     """One waiting long poll. `advanced` is None until it is woken, and then whether the LAC advanced."""
 
-    __slots__ = ("_owner", "advanced", "peer", "request", "timer")
+    __slots__ = ("advanced", "deadline", "peer", "request", "waiter")
 
-    def __init__(self, owner: "LongPolls", peer: ReadPeer, request: pb.Request) -> None:
-        self._owner = owner
+    def __init__(self, owner: "LongPolls", peer: ReadPeer, request: PollRequest) -> None:
         self.peer = peer
         self.request = request
         self.advanced: bool | None = None
-        wait_s = min(max(request.readRequest.timeOut, 0), _WAIT_MS_MAX) / 1000
-        self.timer = asyncio.get_running_loop().call_later(wait_s, self.wake, False)
-
-    @property
-    def waiter(self) -> Waiter:
-        return self.request.readRequest.previousLAC, self.wake
-
-    def wake(self, advanced: bool) -> None:
-        if self.advanced is None:
-            self.advanced = advanced
-            self._owner.woken(self)
+        self.waiter = request.previous_lac, partial(owner.wake, self)
+        self.deadline = owner.deadlines.add(min(max(request.timeout_ms, 0), _WAIT_MS_MAX) / 1000, self)
 
 
 class LongPolls:
     """Schedules the responses to long polls. Each gets one response, unless its peer disconnects first."""
 
     def __init__(self, waiters: LacWaiters, respond: PollResponder) -> None:
+        self.deadlines = Deadlines[_Poll](partial(self.wake, advanced=False))
         self._waiters = waiters
         self._respond = respond
         self._polls: dict[ReadPeer, dict[_Poll, None]] = {}
@@ -59,8 +52,9 @@ class LongPolls:
         # Peers with woken polls and capacity to load more.
         self._ready_peers: OrderedDict[ReadPeer, None] = OrderedDict()
         self._step_due = False
+        self._prompt_responses = 0  # how many may still bypass the queue; each new poll renews this
 
-    def begin(self, peer: ReadPeer, request: pb.Request) -> None:
+    def begin(self, peer: ReadPeer, request: PollRequest) -> None:
         """Register a long poll.
 
         If there is no memory for it, it expires early, because an error would end a DistributedLog reader.
@@ -74,21 +68,31 @@ class LongPolls:
             return
         poll = _Poll(self, peer, request)
         self._polls.setdefault(peer, {})[poll] = None
-        self._waiters.add(request.readRequest.ledgerId, poll.waiter)
+        self._waiters.add(request.ledger_id, poll.waiter)
+        self._prompt_responses = _RESPONSES_PER_ITERATION
 
-    def _expire_early(self, peer: ReadPeer, request: pb.Request) -> None:
+    def _expire_early(self, peer: ReadPeer, request: PollRequest) -> None:
         if not peer.closed:
             self._respond(peer, request, False)
 
     def forget(self, peer: ReadPeer) -> None:
         """Cancel the polls of a peer that has disconnected."""
         for poll in list(self._polls.get(peer, ())):
+            poll.advanced = False  # so that a wake-up that is already under way ignores it
             self._end(poll)
         self._woken.pop(peer, None)
         self._ready_peers.pop(peer, None)
 
-    def woken(self, poll: _Poll) -> None:
-        """Queue a woken poll for its response."""
+    def wake(self, poll: _Poll, advanced: bool) -> None:
+        """Respond to a poll, or queue it for its response."""
+        if poll.advanced is not None:
+            return
+        poll.advanced = advanced
+        # A fence or a deletion is still in progress when it wakes a poll, so only an add responds at once.
+        if advanced and self._prompt_responses and not self._woken and poll.peer not in self._loading:
+            self._prompt_responses -= 1
+            self._finish(poll)
+            return
         self._woken.setdefault(poll.peer, deque()).append(poll)
         self._schedule(poll.peer)
 
@@ -116,12 +120,15 @@ class LongPolls:
         poll = woken.popleft()
         if not woken:
             del self._woken[peer]
-        self._end(poll)
-        loading = self._respond(peer, poll.request, bool(poll.advanced))
-        if loading is not None:
-            self._loading[peer] += 1
-            loading.add_done_callback(partial(self._loaded, peer))
+        self._finish(poll)
         self._schedule(peer)
+
+    def _finish(self, poll: _Poll) -> None:
+        self._end(poll)
+        loading = self._respond(poll.peer, poll.request, bool(poll.advanced))
+        if loading is not None:
+            self._loading[poll.peer] += 1
+            loading.add_done_callback(partial(self._loaded, poll.peer))
 
     def _loaded(self, peer: ReadPeer, _task: object) -> None:
         self._loading[peer] -= 1
@@ -130,8 +137,9 @@ class LongPolls:
         self._schedule(peer)
 
     def _end(self, poll: _Poll) -> None:
-        poll.timer.cancel()
-        self._waiters.remove(poll.request.readRequest.ledgerId, poll.waiter)
+        self.deadlines.cancel(poll.deadline)
+        self._waiters.remove(poll.request.ledger_id, poll.waiter)
+        del poll.waiter  # which refers back to the poll
         poll.peer.account.waited()
         polls = self._polls[poll.peer]
         del polls[poll]

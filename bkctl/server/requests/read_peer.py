@@ -23,6 +23,9 @@ class ReadPeer(Peer, Protocol):
     def reads(self) -> bool:
         """Whether the peer has consumed enough of its responses."""
 
+    def send_now(self, data: bytes) -> None:
+        """Send a response without waiting for the end of the event loop iteration, if it is short."""
+
     def send_soon(self, data: bytes) -> None:
         """Send a response in the next event loop iteration. Other responses may overtake it."""
 

@@ -22,7 +22,7 @@ from socket import IPPROTO_TCP, SO_RCVBUF, SOL_SOCKET
 from bkctl.config.memory_budget import EXPECTED_CONNECTIONS
 
 _SO_BUF_LOCK, _UNLOCKED, _RECEIVE_LOCKED = 72, 0, 2  # a locked buffer is not tuned by the kernel
-_BUFFER_BYTES_MIN = 16 << 10  # `send_whole` relies on a socket accepting this much
+_BUFFER_BYTES_MIN = 16 << 10  # an `Outbox` relies on a socket accepting this much
 _SEGMENT_BYTES_MAX = 32767  # the highest value of TCP_MAXSEG
 _PARTS_MIN, _PARTS_MAX = 4, 24  # a socket may take one such part of the free memory
 _RECEIVE_SPACE = struct.Struct("96xI")  # tcpi_rcv_space of TCP_INFO: the most that was read in one round trip

@@ -36,6 +36,7 @@ from bkctl.server.requests.missing_entry import check_not_limbo
 from bkctl.server.requests.read_peer import ReadPeer
 from bkctl.server.requests.reads import LAST_ENTRY, ReadProcessor
 from bkctl.types import LedgerId
+from bkctl.wire.plain_v3 import PollRequest
 
 AUTH_DISABLED = "AuthDisabledPlugin"
 _KEPT_BYTES_MAX = 128  # limit for a master key or explicit LAC, which stays in memory with its ledger
@@ -143,7 +144,10 @@ class RequestProcessorV3:
         if flag == pb.ReadRequest.FENCE_LEDGER:
             self._fencing_read(peer, request)
         elif read.HasField("previousLAC"):
-            self._long_poll(peer, request)
+            wants_entry = flag == pb.ReadRequest.ENTRY_PIGGYBACK and read.entryId == LAST_ENTRY
+            asked = request.header.txnId, read.ledgerId, read.previousLAC, read.timeOut, wants_entry
+            poll = PollRequest(*asked, request.SerializeToString())
+            self.long_poll(peer, poll, waits=read.HasField("timeOut"))
         else:
             self.plain_read(peer, request)
 
@@ -186,36 +190,39 @@ class RequestProcessorV3:
             peer, read.ledgerId, read.entryId, read.masterKey, respond, read.ledgerIdentity
         )
 
-    def _long_poll(self, peer: ReadPeer, request: pb.Request) -> None:
-        """Wait for a LAC above `previousLAC`, a fence or the timeout; then read."""
-        read = request.readRequest
-        descriptor = self._bookie.ledger(read.ledgerId)
-        check_not_limbo(descriptor)
-        # None after a restart; then load it and respond at once, even if unchanged.
-        known = descriptor.max_lac
-        if not read.HasField("timeOut") or known is None or known > read.previousLAC:
-            self._respond_to_poll(peer, request, advanced=False)
-            return
-        self._long_polls.begin(peer, request)
+    def long_poll(self, peer: ReadPeer, poll: PollRequest, *, waits: bool = True) -> None:
+        """Wait for a LAC above `previous_lac`, a fence or the timeout; then read."""
+        try:
+            descriptor = self._bookie.ledger(poll.ledger_id)
+            check_not_limbo(descriptor)
+            # None after a restart; then load it and respond at once, even if unchanged.
+            known = descriptor.max_lac
+            if waits and known is not None and known <= poll.previous_lac:
+                self._long_polls.begin(peer, poll)
+            else:
+                self._respond_to_poll(peer, poll, advanced=False)
+        except BookKeeperError as error:
+            _reject(peer, v3.decode_request(poll.body), error)
 
     def _respond_to_poll(
-        self, peer: ReadPeer, request: pb.Request, advanced: bool
+        self, peer: ReadPeer, poll: PollRequest, advanced: bool
     ) -> "asyncio.Task[None] | None":
         update = {"lacUpdateTimestamp": int(time.time() * 1000)} if advanced else {}
-        cached = self._cached_poll_result(request.readRequest) if peer.reads else None
+        cached = self._cached_poll_result(poll) if poll.wants_entry and peer.reads else None
         if cached is not None and peer.account.has_capacity(len(cached["body"])):
-            peer.send(v3.encode_response(request, ResultCode.EOK, **cached, **update))
+            peer.send_now(v3.encode_poll_response(poll.txn_id, ledgerId=poll.ledger_id, **cached, **update))
             return None
+        request = v3.decode_request(poll.body)
         return self._respond_with(peer, request, partial(self._polled_or_expired, peer), **update)
 
-    def _cached_poll_result(self, read: pb.ReadRequest) -> dict[str, Any] | None:
+    def _cached_poll_result(self, poll: PollRequest) -> dict[str, Any] | None:
         """Return the result of `_polled` if it is a cached entry, so that the response needs no task."""
-        descriptor, entry_id = self._bookie.storage.ledger(read.ledgerId), read.previousLAC + 1
-        if read.flag != pb.ReadRequest.ENTRY_PIGGYBACK or read.entryId != LAST_ENTRY or descriptor is None:
+        descriptor, entry_id = self._bookie.storage.ledger(poll.ledger_id), poll.previous_lac + 1
+        if descriptor is None or descriptor.limbo or descriptor.max_lac is None:
             return None
-        if descriptor.limbo or descriptor.max_lac is None or not 0 <= entry_id <= descriptor.max_lac:
+        if not 0 <= entry_id <= descriptor.max_lac:
             return None
-        body = descriptor.directory.cached_entry(read.ledgerId, entry_id)
+        body = descriptor.directory.cached_entry(poll.ledger_id, entry_id)
         return None if body is None else {"body": body, "entryId": entry_id, "maxLAC": descriptor.max_lac}
 
     def forget(self, peer: ReadPeer) -> None:

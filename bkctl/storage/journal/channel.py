@@ -5,12 +5,11 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
-from typing import TypeVar
 
 from bkctl.formats import journal as journal_format
 from bkctl.formats import journal_commit
 from bkctl.formats.journal_commit import Commit, CommitHeader
-from bkctl.storage.fs import NO_SPACE, Buffer, Fs
+from bkctl.storage.fs import NO_SPACE, Buffer, Fs, SyncFailedError
 from bkctl.storage.journal.settings import JournalSettings
 from bkctl.storage.journal.zeroing import ZEROED_AHEAD_BYTES, Zeroing
 from bkctl.storage.page_cache import DROPPED_BYTES
@@ -42,17 +41,8 @@ _ZEROS = memoryview(bytes(64 << 10))
 # fewer gains nothing: passing 512 buffers of 1 KiB costs 36 us, and joining them 33 us.
 _PARTS_MAX = 1024
 
-_Append = TypeVar("_Append")
-
-WrittenGroup = tuple[list[_Append], int, int, int, int, int, int, int]
-"""The result of `write_next`.
-
-In order: the appends; their total size; the start and end of the group in the file, including padding; the
-`time.monotonic_ns()` before the write, after the write and after the sync; and the sync's errno, or 0.
-"""
-
-WriteGroup = Callable[[int, int, int, int, int, bytes, int, bytes, int], WrittenGroup[_Append] | None]
-"""The compiled `GroupQueue.write_group`."""
+WriteGroups = Callable[[int, int, int, int, int, bytes, int, bytes, int, bool], tuple[int, bool, int]]
+"""The compiled `GroupQueue.write_groups`."""
 
 
 class JournalChannel:
@@ -96,22 +86,20 @@ class JournalChannel:
                 fs.unlink(path)
             raise
 
-    def write_next(
-        self, write_group: WriteGroup[_Append], group_bytes_max: int, file_bytes_max: int
-    ) -> WrittenGroup[_Append] | None:
-        """Wait for the next group, then write and sync it in C. Return None if it needs the Python path.
+    def write_queued(
+        self, write_groups: WriteGroups, group_bytes_max: int, file_bytes_max: int, *, may_respond: bool
+    ) -> bool:
+        """Wait for appends, and commit some groups in C. Return False if the next one needs the Python path.
 
-        That is the case for a special append, or if the file must first grow or roll. See `Journal`.
+        That is the case for a special append, or if the file must first grow or roll. Raises SyncFailedError.
         """
-        settings, reserved = self._settings, self._reserved
-        end = reserved if reserved < file_bytes_max else file_bytes_max
-        group = write_group(
-            self._fd, self.position, end, group_bytes_max, settings.alignment_bytes, *self._filler,
-            self._commit_prefix, self._salt,
+        self.position, continues, sync_errno = write_groups(
+            self._fd, self.position, min(self._reserved, file_bytes_max), group_bytes_max,
+            self._settings.alignment_bytes, *self._filler, self._commit_prefix, self._salt, may_respond,
         )  # fmt: skip
-        if group is not None:
-            self.position = group[3]
-        return group
+        if sync_errno:
+            raise SyncFailedError(OSError(sync_errno, os.strerror(sync_errno)))
+        return continues
 
     def write(self, parts: list[Buffer], size_bytes: int, *, sync: bool) -> int:
         """Append `parts`, which total `size_bytes`, with padding and a commit record, and optionally sync.

@@ -1,7 +1,8 @@
 """The bookie's journal: one thread per journal directory writes and syncs records in group commits.
 
 Each append carries a *token*, an opaque object of the caller. The token *completes* when the journal passes
-it to the `completed` callback, after which the caller may respond to its client.
+it to the `completed` callback, after which the caller may respond to its client. The compiled queue can also
+complete a token by sending its responses itself; see `native/outbox.c`.
 
 Invariants:
 
@@ -21,7 +22,6 @@ next group accumulates while the current one is written and synced; see also `se
 """
 
 import logging
-import os
 import queue
 import threading
 import time
@@ -36,7 +36,7 @@ from bkctl.formats import journal as journal_format
 from bkctl.formats.small_files import ZERO_MARK, LogMark
 from bkctl.native import extension
 from bkctl.storage.fs import NO_SPACE, Buffer, Fs, NativeFs, SyncFailedError, suppress_errno
-from bkctl.storage.journal.channel import JournalChannel, WriteGroup
+from bkctl.storage.journal.channel import JournalChannel
 from bkctl.storage.journal.files import journal_ids
 from bkctl.storage.journal.settings import JournalSettings
 from bkctl.storage.journal.statistics import JournalStatistics
@@ -65,9 +65,20 @@ class _Append(NamedTuple):
 
 
 _Queued = tuple[Sequence[Buffer], int, Token | None, bool, PlacementCallback | None]
-"""An `_Append` in the queue, where a plain tuple is cheaper. The C queue reads its first four fields."""
+"""An `_Append` in the queue, where a plain tuple is cheaper."""
 
-_Queue: TypeAlias = "queue.SimpleQueue[_Queued | None] | GroupQueue[_Queued]"
+
+class _PythonQueue(queue.SimpleQueue[_Queued | None]):
+    """Stands in for the compiled queue, and leaves all groups to `Journal._commit`."""
+
+    committed = committed_bytes = 0
+
+    def put_all(self, appends: list[_Queued]) -> None:
+        # Unlike a Python loop, this keeps the GIL, so the journal thread cannot take only some of them.
+        deque(map(self.put, appends), maxlen=0)
+
+
+_Queue: TypeAlias = "_PythonQueue | GroupQueue[_Queued]"
 
 
 def _get_within(appends: _Queue, timeout_s: float | None) -> _Queued | None:
@@ -97,6 +108,7 @@ class Journal:
             passes []. These tokens never complete. To wait for their records, append them again with no
             parts.
         resumed: Called once the disk has space again and the stalled group has been written.
+        may_respond: Returns whether the compiled queue may send responses until the next `completed`.
     """
 
     def __init__(
@@ -108,6 +120,7 @@ class Journal:
         failed: Callable[[BaseException], None],
         stalled: Callable[[list[Token]], None] = lambda _tokens: None,
         resumed: Callable[[], None] = lambda: None,
+        may_respond: Callable[[], bool] = lambda: False,
     ) -> None:
         self._settings = settings
         self._fs = fs
@@ -115,15 +128,16 @@ class Journal:
         self._failed = failed
         self._stalled = stalled
         self._resumed = resumed
+        self._may_respond = may_respond
         self._held: list[_Append] = []  # dequeued while the disk was full; forms the next group
-        self._queue: _Queue = queue.SimpleQueue()
-        self._withheld: list[_Queued] | None = None  # see `hold_appends`
-        self._put_all: Callable[[list[_Queued]], None] = self._put_each
-        self._write_group: WriteGroup[_Queued] | None = None
+        self._compiled: GroupQueue[_Queued] | None = None
         if _GroupQueue is not None and isinstance(fs, NativeFs) and settings.sync_data:
-            group_queue: GroupQueue[_Queued] = _GroupQueue()
-            self._queue = group_queue
-            self._put_all, self._write_group = group_queue.put_all, group_queue.write_group
+            self._compiled = _GroupQueue()
+        self._queue: _Queue = self._compiled or _PythonQueue()
+        self._withheld: list[_Queued] = []  # see `hold_appends`
+        self._put: Callable[[_Queued], None] = self._queue.put
+        self._settling = threading.RLock()
+        self._unanswered: list[Token] = []  # found by `settle`, and waiting for the journal thread
         self._thread: threading.Thread | None = None
         self._file: JournalChannel | None = None
         self._group_bytes_max = min(settings.group_bytes_max, settings.size_bytes_max)
@@ -132,15 +146,13 @@ class Journal:
         self._unsynced_appends = 0
         self._synced_s = 0.0  # monotonic time of the last sync
         self._appended_bytes = 0  # each of these counters has a single writing thread
-        self._done_bytes = 0
+        self._done_bytes = self._written_appends = self._synced_appends = 0  # of the Python path
         self._needed_id = 0  # earlier files are backups
-        self.statistics = JournalStatistics()
+        self._statistics = JournalStatistics()
         self.file_bytes_max = settings.size_bytes_max  # this and the next are adapted to the disk
         self.free_bytes_min = 0
         self.ending = False  # roll the file after the next group, whatever its size
         self.appended = 0  # calls of `append`
-        self.written = 0  # appends that are in the file, so that their buffers may be reused
-        self.synced = 0  # appends that are durable
         self.waits_for_space = False
 
     @property
@@ -148,9 +160,36 @@ class Journal:
         return self._settings.directory
 
     @property
+    def is_compiled(self) -> bool:
+        """Whether plain groups are committed in C."""
+        return self._compiled is not None
+
+    @property
     def queued_bytes(self) -> int:
         """The bytes appended but not yet committed. The bookie applies backpressure if there are too many."""
-        return self._appended_bytes - self._done_bytes
+        return self._appended_bytes - self._done_bytes - self._queue.committed_bytes
+
+    @property
+    def unwritten(self) -> int:
+        """The number of appends that wait for their write."""
+        return self.appended - self._written_appends - self._queue.committed
+
+    @property
+    def written(self) -> int:
+        """The number of appends that are in the file and placed, so that their buffers may be reused."""
+        count = self._written_appends + self._queue.committed
+        self.settle()
+        return count
+
+    @property
+    def synced(self) -> int:
+        """The number of appends that are durable."""
+        return self._synced_appends + self._queue.committed
+
+    @property
+    def statistics(self) -> JournalStatistics:
+        self.settle()
+        return self._statistics
 
     @property
     def unreleased_files(self) -> int:
@@ -159,7 +198,25 @@ class Journal:
 
     def mark(self) -> LogMark:
         """Return the position before which all records are durable, or ZERO_MARK if there is no file yet."""
+        self.settle()
         return LogMark(*self._mark)
+
+    def settle(self) -> None:
+        """Update the placements, the mark and the statistics for the groups that were committed in C.
+
+        The journal thread does that only every 20 ms, so a reader calls this first. Any thread may do so.
+        """
+        if self._compiled is None:
+            return
+        with self._settling:
+            statistics, journal_id = self._statistics, self._mark[0]
+            groups, size_bytes, end = self._compiled.collect(
+                journal_id, statistics.write, statistics.sync, self._unanswered
+            )
+            if groups:
+                self._mark = journal_id, end
+                statistics.size_bytes += size_bytes
+                statistics.groups += groups
 
     def start(self, now_ms: int, after_id: int = 0) -> None:
         """Open a new file and start the thread. The wall time `now_ms` names a directory's first file.
@@ -195,29 +252,22 @@ class Journal:
                 once all earlier appends are synced.
             token: Completes after the sync, or is None if no completion is needed.
             deferred: Complete the token after the write, without waiting for the sync.
-            placed: Receives the journal id and the offset of the first record. It is called on the journal
-                thread after the write, and before `written` counts the append.
+            placed: Receives the journal id and the offset of the first record. It is called after the
+                write, and before `written` counts the append. The calls are in order, but on any thread.
         """
         size_bytes = len(parts[0]) if len(parts) == 1 else sum(map(len, parts))
         self.appended += 1
         self._appended_bytes += size_bytes
-        append = parts, size_bytes, token, deferred, placed
-        if self._withheld is None:
-            self._queue.put(append)
-        else:
-            self._withheld.append(append)
+        self._put((parts, size_bytes, token, deferred, placed))
 
     def hold_appends(self) -> None:
         """Keep appends from the journal thread until `release_appends`, so that they form one group."""
-        self._withheld = []
+        self._put = self._withheld.append
 
     def release_appends(self) -> None:
-        appends, self._withheld = self._withheld or [], None
-        self._put_all(appends)
-
-    def _put_each(self, appends: list[_Queued]) -> None:
-        # Unlike a Python loop, this keeps the GIL, so the journal thread cannot take only some of them.
-        deque(map(self._queue.put, appends), maxlen=0)
+        self._put = self._queue.put
+        self._queue.put_all(self._withheld)
+        self._withheld.clear()
 
     def end_file(self) -> None:
         """Roll the file after the queued appends. `ending` is True until then, or until the disk is full."""
@@ -276,37 +326,20 @@ class Journal:
     def _write_plain_groups(self) -> None:
         """Commit groups on the fast path, until one needs special handling or more space in the file.
 
-        That group stays queued for `_take` and `_commit`. The C code needs the GIL only after the sync, so
-        until then this thread and the event loop never wait for each other.
-
-        At low add rates each Python call here costs several microseconds, because its code has left the CPU
-        cache, so this method inlines most calls.
+        That group stays queued for `_take` and `_commit`.
         """
-        file, write_group = self._file, self._write_group
-        if write_group is None or file is None or self._held or self._unsynced:
+        file, compiled = self._file, self._compiled
+        if compiled is None or file is None or self._held or self._unsynced:
             return
-        statistics = self.statistics
-        while (group := file.write_next(write_group, self._group_bytes_max, self.file_bytes_max)) is not None:
-            appends, size_bytes, position, end, began_ns, written_ns, synced_ns, sync_errno = group
-            if sync_errno:
-                raise SyncFailedError(OSError(sync_errno, os.strerror(sync_errno)))
-            tokens = []
-            for _, append_bytes, token, _, placed in appends:
-                if placed is not None:
-                    placed(file.journal_id, position)
-                position += append_bytes
-                if token is not None:
-                    tokens.append(token)
-            self.written += len(appends)
-            self.synced += len(appends)
-            self._done_bytes += size_bytes
-            self._mark = file.journal_id, end
-            self._synced_s = synced_ns / 10**9
-            statistics.write.record(written_ns - began_ns)
-            statistics.sync.record(synced_ns - written_ns)
-            statistics.size_bytes += size_bytes
-            statistics.groups += 1
-            self._completed(tokens)
+        continues = True
+        while continues:
+            limits = self._group_bytes_max, self.file_bytes_max
+            continues = file.write_queued(compiled.write_groups, *limits, may_respond=self._may_respond())
+            with self._settling:
+                self.settle()
+                tokens, self._unanswered = self._unanswered, []
+            if tokens or continues:
+                self._completed(tokens)
             file.drop_cached()
 
     def _take(self) -> tuple[list[_Append], bool]:
@@ -361,7 +394,7 @@ class Journal:
         self._done_bytes += size_bytes
         self._unsynced_appends += len(group)
         if not self._unsynced:
-            self.synced += self._unsynced_appends
+            self._synced_appends += self._unsynced_appends
             self._unsynced_appends = 0
         if group:
             self._completed(late)
@@ -378,7 +411,7 @@ class Journal:
     def _synced(self, file: JournalChannel, started_ns: int) -> None:
         """Advance the mark after a sync that started at `started_ns`."""
         synced_ns = time.monotonic_ns()
-        self.statistics.sync.record(synced_ns - started_ns)
+        self._statistics.sync.record(synced_ns - started_ns)
         self._unsynced = False
         self._synced_s = synced_ns / 10**9
         self._mark = file.journal_id, file.position
@@ -388,11 +421,11 @@ class Journal:
         started_ns = time.monotonic_ns()
         parts = [part for append in group for part in append.parts]
         written_ns = file.write(parts, size_bytes, sync=sync)
-        self.statistics.write.record(written_ns - started_ns)
+        self._statistics.write.record(written_ns - started_ns)
         if sync:
             self._synced(file, written_ns)
-        self.statistics.size_bytes += size_bytes
-        self.statistics.groups += 1
+        self._statistics.size_bytes += size_bytes
+        self._statistics.groups += 1
 
     def _written(
         self, group: list[_Append], journal_id: int, position: int
@@ -409,7 +442,7 @@ class Journal:
             if token is not None:
                 needs_sync = not parts or (self._settings.sync_data and not deferred)
                 (late if needs_sync else early).append(token)
-        self.written += count
+        self._written_appends += count
         return early, late
 
     def _retry_while_full(self, work: Callable[[], None], group: list[_Append]) -> bool:
@@ -448,7 +481,7 @@ class Journal:
         tokens = [append.token for append in appends if append.parts and append.token is not None]
         if tokens:
             self._stalled(tokens)
-        self.written += sum(not append.copied for append in appends)
+        self._written_appends += sum(not append.copied for append in appends)
         return [
             append._replace(
                 parts=append.parts if append.copied else [bytes(part) for part in append.parts],

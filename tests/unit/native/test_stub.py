@@ -41,7 +41,7 @@ def test_each_compiled_name_has_either_a_python_form_or_a_declaration():
 
 def test_each_class_has_the_declared_methods():
     compiled = {name: public(vars(getattr(native.compiled, name))) for name in declared(ast.ClassDef)}
-    assert compiled == {name: set(declarations(node)) for name, node in declared(ast.ClassDef).items()}
+    assert compiled == {name: public(declarations(node)) for name, node in declared(ast.ClassDef).items()}
 
 
 def test_each_constant_has_the_declared_type():
@@ -64,6 +64,8 @@ def test_each_function_and_method_takes_the_declared_number_of_arguments():
     for name in ("GroupQueue", "JobQueue"):  # only `prepare_fetch` creates a LocatedFetch
         queue = getattr(native.compiled, name)()
         for method, node in declarations(declared(ast.ClassDef)[name]).items():
+            if node.decorator_list:  # a property
+                continue
             count = len(node.args.posonlyargs + node.args.args) - 1
             assert parameters_max(getattr(queue, method)) == count, (name, method)
 

@@ -327,7 +327,7 @@ async def test_a_long_poll_is_woken_by_a_lac_advance_a_fence_and_its_timeout(tmp
             )
 
         waiting = poll(-1, 60_000)
-        await eventually_async(lambda: server.bookie.lac_waiters, "the poll is parked")
+        await eventually_async(lambda: server.bookie.lac_waiters.by_ledger, "the poll is parked")
         assert not waiting.done()
         await writer.ask(add(7, 1))  # carries LAC 0
         answer = (await waiting).readResponse
@@ -335,9 +335,9 @@ async def test_a_long_poll_is_woken_by_a_lac_advance_a_fence_and_its_timeout(tmp
         assert answer.HasField("lacUpdateTimestamp")
         answer = (await poll(0, 30)).readResponse  # nothing new: not an error
         assert (answer.entryId, answer.maxLAC, answer.HasField("body")) == (-1, 0, False)
-        assert not server.bookie.lac_waiters
+        assert not server.bookie.lac_waiters.by_ledger
         waiting = poll(0, 60_000)
-        await eventually_async(lambda: server.bookie.lac_waiters, "the poll is parked")
+        await eventually_async(lambda: server.bookie.lac_waiters.by_ledger, "the poll is parked")
         await writer.ask(fence(7))
         assert (await waiting).readResponse.entryId == -1
 

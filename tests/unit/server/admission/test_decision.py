@@ -163,6 +163,8 @@ class Scenario:
     def append(self, parts, _token, **_options):
         self.outcome = "stored" if parts else self.outcome or "acknowledged"
 
+    def settle(self): ...
+
     def send(self, response):
         (self.outcome,) = (code.name for code in ResultCode if code.rc == v2.decode_response(response[4:]).rc)
 
@@ -174,7 +176,7 @@ class Scenario:
         try:
             if c.path == "run":
                 frame = bytearray(self.request.encode())
-                is_taken = bookie.process_adds(self, frame, memoryview(frame), 0, len(frame)) > 0
+                is_taken = bookie.process_adds(self, frame, 0, len(frame)) > 0
             elif c.path == "single":
                 response = v2.AddResponse(0, self.ledger_id, c.entry_id).encode()
                 flags = {"recovery": c.recovery, "high_priority": c.high_priority, "deferred_sync": False}
@@ -235,7 +237,7 @@ def test_a_record_that_a_replay_would_reject_is_not_stored_as_part_of_a_run():
     scenario.directory.active = WriteCache(2 * RECORD_BYTES_MAX)
     small = add(1, 60).encode()
     frames = bytearray(small + add(1, 61, bytes(RECORD_BYTES_MAX)).encode())
-    process = partial(scenario.bookie.process_adds, scenario, frames, memoryview(frames), end=len(frames))
+    process = partial(scenario.bookie.process_adds, scenario, frames, end=len(frames))
     stop = process(position=0)
     assert stop == len(small)
     with pytest.raises(IncorrectParameterError, match="exceeds the limit"):

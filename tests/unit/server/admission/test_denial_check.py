@@ -187,7 +187,7 @@ async def test_the_fences_of_a_mass_failover_share_journal_wakeups_and_socket_wr
     async with running_bookie(tmp_path) as server:
         wire, (journal,) = await Wire.to(server), server.journals
         with (
-            patch.object(journal, "_put_all", wraps=journal._put_all) as wake_journal,
+            patch.object(journal, "release_appends", wraps=journal.release_appends) as wake_journal,
             patch.object(Connection, "send", autospec=True, side_effect=Connection.send) as write,
         ):
             wire.send(b"".join(fence(ledger_id).encode() for ledger_id in range(320)))

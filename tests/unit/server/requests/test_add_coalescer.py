@@ -38,7 +38,7 @@ class Coalescing:
         self._coalescer._policy, self._coalescer._interval_s = self, 3600
         self._coalescer._now_s = lambda: self.now_s
 
-    def should_start(self, *_: object, overlapping: bool) -> bool:
+    def should_start(self, *_: object) -> bool:
         return self.wanted
 
     def should_continue(self, *_: object) -> bool:
@@ -322,7 +322,7 @@ def test_an_unexpected_error_closes_only_its_connection(
             failing.send(add(7, 1).encode())
             control.wanted = False
             with monkeypatch.context() as patched, pytest.raises(ZeroDivisionError):  # noqa: PT012
-                patched.setattr(control.server.bookie, "process_adds", lambda *_: 1 / 0)
+                patched.setattr(control.server.bookie, "store_run", lambda *_: 1 / 0)
                 await control.end_interval()
             assert await failing.closed_by_peer()
             assert (await other.ask(add(8, 1))).rc == 0

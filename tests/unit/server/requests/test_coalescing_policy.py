@@ -33,7 +33,7 @@ def simulate(
         gap_s, adds, overlapping = arrival(now_s)
         now_s += gap_s
         outcome.adds += adds
-        coalescing = policy.should_start(now_s, outcome.adds, overlapping=overlapping)
+        coalescing = policy.should_start(now_s, outcome.adds, 1, overlapping)
         outcome.trials += coalescing
         while coalescing and now_s < seconds:
             outcome.adds += interval_adds(now_s)

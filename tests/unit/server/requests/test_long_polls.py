@@ -3,14 +3,14 @@
 import asyncio
 from collections.abc import Callable
 from itertools import pairwise
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
-from bkctl.formats import request_v3 as v3
-from bkctl.formats.pb import wire_pb2 as pb
 from bkctl.server.lac_waiters import LacWaiters
 from bkctl.server.requests.long_polls import LongPolls
+from bkctl.wire.plain_v3 import PollRequest
 from tests.support.virtual_time import run_instantly
 
 COUNT = 100
@@ -29,17 +29,14 @@ class Peer:
         self.waiting -= 1
 
 
-def _poll(ledger_id: int, timeout_ms: int = 60_000) -> pb.Request:
-    request = v3.new_request(pb.READ_ENTRY, ledger_id)
-    request.readRequest.ledgerId, request.readRequest.previousLAC = ledger_id, 0
-    request.readRequest.timeOut = timeout_ms
-    return request
+def _poll(ledger_id: int, timeout_ms: int = 60_000) -> PollRequest:
+    return PollRequest(ledger_id, ledger_id, 0, timeout_ms, True, b"")
 
 
 def _run(scenario: Callable[[LongPolls, LacWaiters, list[tuple[int, bool]]], Any]) -> None:
     async def run() -> None:
         waiters, answered = LacWaiters(), list[tuple[int, bool]]()
-        polls = LongPolls(waiters, lambda _, request, news: answered.append((request.header.txnId, news)))
+        polls = LongPolls(waiters, lambda _, request, news: answered.append((request.txn_id, news)))
         await scenario(polls, waiters, answered)
 
     run_instantly(run())
@@ -51,14 +48,26 @@ def test_notifying_many_readers_yields_to_the_event_loop_in_between() -> None:
         for ledger_id in range(COUNT):
             polls.begin(peer, _poll(ledger_id))
         for ledger_id in range(COUNT):
-            waiters.advanced(ledger_id, 1)
+            waiters.advanced([SimpleNamespace(ledger_id=ledger_id, max_lac=1)])
         steps = [0]
         while len(answered) < COUNT:
             await asyncio.sleep(0)
             steps.append(len(answered))
         assert max(after - before for before, after in pairwise(steps)) <= COUNT // 3
         assert answered == [(ledger_id, True) for ledger_id in range(COUNT)]
-        assert (peer.waiting, polls._polls, bool(waiters)) == (0, {}, False)
+        assert (peer.waiting, polls._polls, bool(waiters.by_ledger)) == (0, {}, False)
+
+    _run(scenario)
+
+
+def test_an_add_responds_to_a_few_polls_at_once_and_queues_the_others() -> None:
+    async def scenario(polls: LongPolls, waiters: LacWaiters, answered: list[tuple[int, bool]]) -> None:
+        for _ in range(COUNT):
+            polls.begin(Peer(), _poll(1))
+        waiters.advanced([SimpleNamespace(ledger_id=1, max_lac=1)])
+        assert len(answered) == 4
+        await _some_steps()
+        assert answered == [(1, True)] * COUNT
 
     _run(scenario)
 
@@ -80,7 +89,7 @@ def test_a_peer_that_disconnects_after_its_poll_was_woken_gets_no_response() -> 
 def test_a_poll_that_times_out_while_the_lac_advances_gets_one_response() -> None:
     async def scenario(polls: LongPolls, waiters: LacWaiters, answered: list[tuple[int, bool]]) -> None:
         polls.begin(Peer(), _poll(1, timeout_ms=0))  # type: ignore[arg-type]
-        waiters.advanced(1, 1)
+        waiters.advanced([SimpleNamespace(ledger_id=1, max_lac=1)])
         await asyncio.sleep(0.01)
         assert answered == [(1, True)]
 
@@ -108,8 +117,8 @@ async def test_at_most_16_responses_are_loaded_for_one_peer_and_other_peers_do_n
     loads, answered = [], []
 
     def answer(_peer, request, _news):
-        answered.append(request.header.txnId)
-        if request.header.txnId % 3 == 1:
+        answered.append(request.txn_id)
+        if request.txn_id % 3 == 1:
             return None
         loads.append(asyncio.get_running_loop().create_future())
         return loads[-1]
@@ -117,7 +126,8 @@ async def test_at_most_16_responses_are_loaded_for_one_peer_and_other_peers_do_n
     polls = LongPolls(waiters, answer)
     for ledger_id in range(COUNT + 1):
         polls.begin(slow if ledger_id < COUNT else other, _poll(ledger_id))
-        waiters.advanced(ledger_id, 1)
+    for ledger_id in range(COUNT + 1):
+        waiters.wake(ledger_id)
     await _some_steps()
     assert (answered.pop(1), len(loads)) == (COUNT, 16)
     while loads:
@@ -133,7 +143,7 @@ async def test_a_peer_that_disconnects_while_its_responses_are_loaded_leaves_no_
     polls = LongPolls(waiters, lambda *_: load)
     for ledger_id in range(COUNT):
         polls.begin(peer, _poll(ledger_id))
-        waiters.advanced(ledger_id, 1)
+        waiters.advanced([SimpleNamespace(ledger_id=ledger_id, max_lac=1)])
     await _some_steps()
     assert peer.waiting == COUNT - 16
     polls.forget(peer)

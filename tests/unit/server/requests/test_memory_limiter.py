@@ -229,7 +229,7 @@ def test_long_polls_end_with_their_connection_and_are_bounded(tmp_path: Path) ->
             assert server.listener.memory.held_bytes >= MIB
             await polling.close()
             await eventually_async(lambda: not server.listener.memory.held_bytes)
-            assert not server.bookie.lac_waiters._by_ledger
+            assert not server.bookie.lac_waiters.by_ledger
 
     asyncio.run(scenario())
 

@@ -88,7 +88,7 @@ def test_a_lone_read_gets_its_response_whether_or_not_that_can_be_sent_at_once(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, at_once: bool
 ) -> None:
     if not at_once:
-        monkeypatch.setattr(Connection, "send_whole", lambda *_: False)
+        monkeypatch.setattr(Connection, "send_now", Connection.send)
 
     async def scenario() -> None:
         async with running_bookie(tmp_path) as server:

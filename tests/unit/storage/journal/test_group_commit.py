@@ -152,8 +152,8 @@ def test_the_compiled_queue_behaves_like_the_standard_librarys() -> None:
     with pytest.raises(queue.Empty):
         appends.get(timeout=0.001)
     some = [
-        ((b"part", memoryview(b"other")), 9, None, False, None, False),
-        ((), 0, 5, True, None, False),
+        ((b"part", memoryview(b"other")), 9, None, False, None),
+        ((), 0, 5, True, None),
         None,
     ]
     for append in some:
