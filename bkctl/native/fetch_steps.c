@@ -7,12 +7,31 @@
 enum { SEEKS_MAX = 32, STRIDE_MAX = 16 }; /* a read needs a seek unless its id closely follows the previous one */
 enum { GUESS_BYTES_MAX = 4 << 10, GAP_BYTES_MAX = 16 << 10, AHEAD_BYTES_MAX = 128 << 10 };
 enum { SEQUENTIAL_READS_PER_SEEK = 8, FETCHES_PER_ADMISSION = 4 };
+enum { SEQUENCE_MATCHES = 2 }; /* random reads often match once by chance */
 
 /* Return by how many ids the second read starts after the first one ends, or -1. */
 static int64_t distance(const Read *first, const Read *second)
 {
     int64_t ids = second->first.entry_id - (first->first.entry_id + first->count);
     return first->first.ledger_id == second->first.ledger_id && ids >= 0 ? ids : -1;
+}
+
+/* Return how many consecutive reads, ending with one of this entry, have each started where an earlier one ended.
+ * The count stops at SEQUENCE_MATCHES. It replaces the bits of the hash that select the element of `sequences`. */
+static int matches_of(const ReadCache *cache, Ids ids)
+{
+    uint64_t hash = hash_ids(ids), noted = cache->sequences[hash % SEQUENCES];
+    return noted / SEQUENCES == hash / SEQUENCES ? (int)(noted % SEQUENCES) : 0;
+}
+
+/* Note that `count` entries were fetched for a read. Python version and documentation: storage/read_ahead.py. */
+static void note_sequence(ReadCache *cache, Ids first, int count)
+{
+    char *in_sequence = &cache->in_sequence[hash_ids((Ids){first.ledger_id, 0}) % SEQUENCES];
+    int matches = matches_of(cache, first), is_match = matches || *in_sequence || !first.entry_id;
+    uint64_t next = hash_ids((Ids){first.ledger_id, first.entry_id + count});
+    cache->sequences[next % SEQUENCES] = next - next % SEQUENCES + (is_match ? SEQUENCE_MATCHES : 1);
+    *in_sequence = matches == SEQUENCE_MATCHES;
 }
 
 /* Take the leading reads that one fetch should serve, at least one. Return their entry count, or -1 on error. */
@@ -33,7 +52,7 @@ static int take_reads(Fetch *fetch, PyObject *queued)
     return entries;
 }
 
-/* List the entries of the reads, and up to `spare` more for readers that continue where an earlier fetch ended. */
+/* List the entries of the reads, and up to `spare` more for readers that continue a sequence of earlier fetches. */
 static void list_entries(Fetch *fetch, int64_t spare, int64_t ahead_max)
 {
     ReadCache *cache = fetch->cache;
@@ -41,9 +60,8 @@ static void list_entries(Fetch *fetch, int64_t spare, int64_t ahead_max)
     int total = fetch->starts[0] = 0, sequential = 0, striped = 0;
     for (int n = 0; n < fetch->count; n++) {
         const Read *read = &fetch->reads[n];
-        uint64_t hash = hash_ids(read->first);
         int64_t ahead = 0;
-        sequential |= hash && cache->sequences[hash % SEQUENCES] == hash;
+        sequential |= matches_of(cache, read->first) == SEQUENCE_MATCHES;
         int64_t gap = n + 1 < fetch->count ? distance(read, read + 1) : -1;
         if (gap) {
             /* Small gaps indicate a striped ledger. Most ids ahead of it are on other bookies, and would need lookups. */
@@ -218,8 +236,7 @@ static int respond(Fetch *fetch, int number, int bypass_cache)
     for (int n = admitted ? 0 : count; n < found && fetch->epoch == fetch->cache->epoch; n++)
         cache_entry(fetch->cache, records[n] + SIZE_BYTES, read_u32(records[n]));
     fetch->cache->read_ahead += found - count;
-    uint64_t next = hash_ids((Ids){read->first.ledger_id, read->first.entry_id + found});
-    fetch->cache->sequences[next % SEQUENCES] = next;
+    note_sequence(fetch->cache, read->first, found);
     return 1;
 }
 

@@ -97,7 +97,12 @@ void cache_entry(ReadCache *cache, const unsigned char *entry, int64_t entry_byt
         cache->head = 0;
     }
     uint64_t hash = hash_ids(read_ids(entry)), *slot = find_slot(cache, read_ids(entry));
-    if (!slot) {
+    if (slot) {
+        /* A second copy would only evict other entries. The bytes differ if a read from the disk was corrupt. */
+        const unsigned char *cached = record_in(cache, *slot);
+        if (read_u32(cached) == entry_bytes && !memcmp(cached + SIZE_BYTES, entry, (size_t)entry_bytes))
+            return;
+    } else {
         uint64_t *set = slot = slots_for(cache, hash);
         for (uint64_t *other = set; other < set + SLOT_WAYS; other++)
             slot = *other < *slot ? other : slot;

@@ -68,7 +68,8 @@ typedef struct {
     size_t slot_sets, chunk_sets, fetched_bytes, fetched_count;
     uint32_t clock, sequential_fetches;
     int64_t recent_bytes;          /* about the largest of the records that were fetched last */
-    uint64_t sequences[SEQUENCES]; /* hashes of the ids that sequential readers would fetch next */
+    uint64_t sequences[SEQUENCES]; /* hashes of the ids that sequential readers would fetch next; see `matches_of` */
+    char in_sequence[SEQUENCES];   /* by the hash of a ledger, whether its last fetched read continued a sequence */
 } ReadCache;
 
 /* Return the entry's record, which is valid until the GIL is released or Python code runs, or NULL. */

@@ -1,5 +1,9 @@
 """Read-ahead for clients that read a ledger sequentially, on the general path, and lookups of sequences.
 
+A read *matches* if it starts where a recent one ended. Random reads often do so by chance, so read-ahead
+needs two consecutive matches. Two other reads count as a first match: that of a ledger's first entry, and the
+one that follows a sequence in its ledger, because the reader of a stripe skips the entries of other bookies.
+
 Source: upstream SingleDirectoryDbLedgerStorage.fillReadAheadCache.
 """
 
@@ -13,6 +17,7 @@ _AHEAD_BYTES = 128 * 1024
 _FIRST_COUNT = 8
 _COUNT_MAX = 4096  # no more entries fit in _AHEAD_BYTES
 _EXPECTED_COUNT_MAX = 1024  # sequential readers that are tracked
+_SEQUENCE_MATCHES = 2
 
 
 class ReadAhead:
@@ -22,8 +27,9 @@ class ReadAhead:
         self._locations = locations
         self.count = min(count, _COUNT_MAX)
         self.chosen = 0  # entries since startup
-        # The (ledger id, entry id) that follows each recent read.
-        self._expected: set[tuple[int, int]] = set()
+        # The (ledger id, entry id) that follows each recent read, with the matches that its read would have.
+        self._expected: dict[tuple[int, int], int] = {}
+        self._in_sequence: set[int] = set()  # the ledgers whose last read continued a sequence
 
     def entries_after(self, near: Sequence[EntryLocation]) -> list[EntryLocation]:
         """Return the entries after `near` to fetch in the same read. Raises OSError, CorruptDataError.
@@ -33,7 +39,8 @@ class ReadAhead:
         location_min, ledger_id, last_id = near[-1]
         location_max = near[0].location + _AHEAD_BYTES
         ahead: list[EntryLocation] = []
-        if (near[0].ledger_id, near[0].entry_id) in self._expected and self.count:
+        matches = self._expected.get((near[0].ledger_id, near[0].entry_id), 0)
+        if matches == _SEQUENCE_MATCHES and self.count:
             following = consecutive_locations(self._locations, ledger_id, last_id + 1, self.count)
             for entry_id, location in enumerate(following, last_id + 1):
                 if not location_min < location < location_max:
@@ -42,10 +49,21 @@ class ReadAhead:
                 location_min = location
             count = len(ahead)  # a call inside the increment would allow a thread switch
             self.chosen += count
+        if len(near) > 1 and near[-2][1:] == (ledger_id, last_id - 1):
+            matches = min(matches + 1, _SEQUENCE_MATCHES)
+        self._note_sequence(ledger_id, last_id, len(ahead), matches)
+        return ahead
+
+    def _note_sequence(self, ledger_id: int, entry_id: int, ahead_count: int, matches: int) -> None:
+        is_match = matches or ledger_id in self._in_sequence or not entry_id
         if len(self._expected) >= _EXPECTED_COUNT_MAX:
             self._expected.clear()
-        self._expected.add((ledger_id, last_id + len(ahead) + 1))
-        return ahead
+            self._in_sequence.clear()
+        self._expected[ledger_id, entry_id + ahead_count + 1] = _SEQUENCE_MATCHES if is_match else 1
+        if matches == _SEQUENCE_MATCHES:
+            self._in_sequence.add(ledger_id)
+        else:
+            self._in_sequence.discard(ledger_id)
 
 
 def consecutive_locations(

@@ -66,10 +66,15 @@ class ReadCache:
         return self._young_bytes + self._old_bytes
 
     def add(self, entries: list[bytes], epoch: int) -> None:
-        """Add `entries`, unless there has been a discard since `epoch` or they exceed half the size limit."""
-        size_bytes = sum(map(len, entries))
+        """Add `entries`, unless there has been a discard since `epoch` or they exceed half the size limit.
+
+        An entry that is already cached with the same bytes is skipped.
+        """
+        keyed = ((entry[:ENTRY_KEY_BYTES], entry) for entry in entries)
+        new = {key: entry for key, entry in keyed if (self._young.get(key) or self._old.get(key)) != entry}
+        size_bytes = sum(map(len, new.values()))
         with self._lock:
-            self._add({entry[:ENTRY_KEY_BYTES]: entry for entry in entries}, size_bytes, epoch)
+            self._add(new, size_bytes, epoch)
 
     def _add(self, entries: Mapping[bytes, bytes], size_bytes: int, epoch: int) -> None:
         if epoch != self.epoch or size_bytes > self._generation_bytes_max:

@@ -21,6 +21,17 @@ def test_the_oldest_entries_are_evicted_first(loops):
     assert cache.get(entry_key(2, 0)) is None
 
 
+def test_a_cached_entry_is_replaced_only_by_other_bytes(loops):
+    cache, key = loops.ReadCache(4000), entry_key(1, 0)
+    cache.add([key + b"corrupt"], cache.epoch)
+    used_bytes = cache.used_bytes
+    cache.add([key + b"corrupt"], cache.epoch)
+    assert cache.used_bytes == used_bytes
+    for entry in key + b"correct", key + b"cor":
+        cache.add([entry], cache.epoch)
+        assert cache.get(key) == entry
+
+
 def test_each_mib_holds_at_most_2048_entries(loops):
     cache, keys = loops.ReadCache(4 << 20), [entry_key(1, entry_id) for entry_id in range(20_000)]
     for key in keys:
