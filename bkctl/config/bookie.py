@@ -212,9 +212,11 @@ class BookieSettings(SecuritySettings):
     """
     read_cache_mib: int | Auto[int] = _setting("dbStorage_readAheadCacheMaxSizeMb", Auto(64), low=1)
     """The read cache in MiB, for all ledger directories together. `auto`: 64, or less with a small memory
-    budget.
+    budget. It [grows](../admin/sizing.md#the-read-cache) within that budget, to at most 512, if clients read
+    the same entries repeatedly at random.
 
-    Each MiB holds at most 2,048 entries, and the locations of about 6,900 consecutive entries.
+    Each MiB holds at most 2,048 entries. Each MiB of the initial size also holds the locations of about 6,900
+    consecutive entries.
     """
     read_ahead_count: int = _setting("dbStorage_readAheadCacheBatchSize", 100, low=0)
     """The number of entries to read ahead for a sequential reader. 0 disables read-ahead."""

@@ -24,7 +24,8 @@ _INDEX_PROCESS_BYTES = 8 * MIB  # of an idle one
 _RESERVE_PARTS = 8  # the reserve is one of this many parts of the total
 _FRAMES_MIN = 4  # the connections can always hold this many frames of the maximum size
 _ADD_QUEUES = 2  # the fence check and the overwrite check; a journal's queue refers to the write cache
-_SMALL_MACHINE_BYTES = 1024 * MIB  # of spare memory, with which the read cache reaches its maximum
+_SMALL_MACHINE_BYTES = 1024 * MIB  # of spare memory, with which the read cache reaches its normal size
+_GROWN_READ_CACHE_BYTES = 512 * MIB
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,6 +41,7 @@ class MemoryBudget:
         reserve_bytes: What no use gets, because dirty pages, program code, ledger records and the allocator's
             free blocks need it.
         write_cache_bytes: The write caches while their disks are behind.
+        read_cache_bytes: The read caches once repeated reads have enlarged them.
         index_bytes: The memtables and block caches.
         held_adds_bytes: The adds that wait for a check.
         connections_bytes: Requests and responses in the process; see `MemoryLimiter`.
@@ -176,13 +178,16 @@ def _uses(settings: BookieSettings) -> dict[str, _Use]:
     cache_bytes = nominal(settings.write_cache_mib) * MIB
     # Beyond 1 GiB for each directory, the last flush of a shutdown and the replay would take too long.
     grown_bytes = max(cache_bytes, count * 1024 * MIB) if is_auto(settings.write_cache_mib) else cache_bytes
+    read_bytes = (
+        _GROWN_READ_CACHE_BYTES
+        if is_auto(settings.read_cache_mib)
+        else nominal(settings.read_cache_mib) * MIB
+    )
     held_bytes = max(nominal(settings.held_bytes_max), frames_bytes)
     return {
         "process_bytes": _Use(process_bytes, process_bytes, 1),
         "write_cache_bytes": up_to(settings.write_cache_mib, cache_bytes // 2, grown_bytes, 9),
-        "read_cache_bytes": up_to(
-            settings.read_cache_mib, 4 * MIB, nominal(settings.read_cache_mib) * MIB, 2
-        ),
+        "read_cache_bytes": up_to(settings.read_cache_mib, 4 * MIB, read_bytes, 2),
         "index_bytes": _Use(count * 8 * MIB, (max(64, count * 8) + count * 32) * MIB, 2),
         "held_adds_bytes": up_to(
             settings.queued_add_bytes_max, 4 * MIB, _ADD_QUEUES * nominal(settings.queued_add_bytes_max), 2

@@ -8,6 +8,7 @@ enum { SEEKS_MAX = 32, STRIDE_MAX = 16 }; /* a read needs a seek unless its id c
 enum { GUESS_BYTES_MAX = 4 << 10, GAP_BYTES_MAX = 16 << 10, AHEAD_BYTES_MAX = 128 << 10 };
 enum { SEQUENTIAL_READS_PER_SEEK = 8, FETCHES_PER_ADMISSION = 4 };
 enum { SEQUENCE_MATCHES = 2 }; /* random reads often match once by chance */
+enum { STRIDED_READS = 3, STRIDE_PROBED_MAX = 8 };
 
 /* Return by how many ids the second read starts after the first one ends, or -1. */
 static int64_t distance(const Read *first, const Read *second)
@@ -22,6 +23,19 @@ static int matches_of(const ReadCache *cache, Ids ids)
 {
     uint64_t hash = hash_ids(ids), noted = cache->sequences[hash % SEQUENCES];
     return noted / SEQUENCES == hash / SEQUENCES ? (int)(noted % SEQUENCES) : 0;
+}
+
+/* Return whether this entry follows STRIDED_READS recently fetched ones at equal distances, as in a scan of a stripe. */
+static int continues_stride(const ReadCache *cache, Ids ids)
+{
+    for (int stride = 1; stride <= STRIDE_PROBED_MAX; stride++) {
+        int n = 1;
+        while (n <= STRIDED_READS && matches_of(cache, (Ids){ids.ledger_id, ids.entry_id - n * stride + 1}))
+            n++;
+        if (n > STRIDED_READS)
+            return 1;
+    }
+    return 0;
 }
 
 /* Note that `count` entries were fetched for a read. Python version and documentation: storage/read_ahead.py. */
@@ -215,6 +229,20 @@ void verify_records(Fetch *fetch)
     }
 }
 
+/* Most entries are read only once, so a requested one is usually cached from its second fetch on. */
+static void admit_requested(const Fetch *fetch, Ids ids, const unsigned char *record, int bypass_cache)
+{
+    ReadCache *cache = fetch->cache;
+    int is_again = is_fetched_again(cache, ids, read_u32(record));
+    if (bypass_cache || fetch->epoch != cache->epoch || !(is_again || admits_first_fetches(cache)))
+        return;
+    /* Several readers of one backlog also fetch each entry again, but none of them returns to it. */
+    if (!fetch->sequential && !continues_stride(cache, ids))
+        cache_entry(cache, record + SIZE_BYTES, read_u32(record), is_again ? REPEATED : LIKELY_REPEATED);
+    else if (is_again)
+        cache_entry(cache, record + SIZE_BYTES, read_u32(record), STREAMED);
+}
+
 /* Add the response to one read if its records are there, and return whether they are.
  * With `bypass_cache`, only the entries that were read ahead are cached. */
 static int respond(Fetch *fetch, int number, int bypass_cache)
@@ -231,10 +259,9 @@ static int respond(Fetch *fetch, int number, int bypass_cache)
     add_response(&fetch->responses, read, records, count);
     if (is_batch(read)) /* a scan would evict everything else, and a thread costs it little */
         return 1;
-    /* Most entries are read only once, so a requested one is cached from its second fetch on. */
-    int admitted = is_fetched_again(fetch->cache, read->first) && !bypass_cache;
-    for (int n = admitted ? 0 : count; n < found && fetch->epoch == fetch->cache->epoch; n++)
-        cache_entry(fetch->cache, records[n] + SIZE_BYTES, read_u32(records[n]));
+    admit_requested(fetch, read->first, records[0], bypass_cache);
+    for (int n = count; n < found && fetch->epoch == fetch->cache->epoch; n++)
+        cache_entry(fetch->cache, records[n] + SIZE_BYTES, read_u32(records[n]), STREAMED);
     fetch->cache->read_ahead += found - count;
     note_sequence(fetch->cache, read->first, found);
     return 1;

@@ -14,6 +14,9 @@ enum { SLOT_WAYS = 16, TAG_BITS = 16, RING_BYTES_PER_SLOT = 512, SLOT_SETS_MIN =
 enum { CHUNK_WAYS = 4, CHUNK_ENTRIES = 32, RING_BYTES_PER_CHUNK_BYTE = 32 };
 /* The filter of fetched entries is cleared when it has as many as there are slots, so at most 1 bit in 16 is set. */
 enum { FETCHED_BYTES_PER_ENTRY = 2 };
+/* One repeated fetch outweighs this many first ones. The filter's false positives alone therefore cause no growth. */
+enum { FIRST_FETCHES_PER_REPEAT = 8 };
+enum { STEPS_PER_NORMAL_SIZE = 4 };
 #define HEAD_MAX (UINT64_C(1) << (63 - TAG_BITS))
 
 /* The positions of neighbouring entry ids in one log, with 0 for those that are not cached. */
@@ -28,13 +31,24 @@ typedef struct Chunk {
 /* Return the record of a slot, or NULL if the slot is free or the record was overwritten. */
 static const unsigned char *record_in(const ReadCache *cache, uint64_t slot)
 {
-    uint64_t start = (slot >> TAG_BITS) - 1, capacity = (uint64_t)cache->capacity_bytes;
-    return slot && cache->head - start <= capacity ? cache->ring + start % capacity : NULL;
+    uint64_t start = (slot >> TAG_BITS) - 1;
+    return slot && cache->head - start <= cache->ring_bytes ? cache->ring + start % cache->ring_bytes : NULL;
+}
+
+/* Each of the original `slot_sets` is divided into `split` sets by the tag, which a slot and its hash share. */
+static size_t split_set(size_t set, size_t split, uint16_t tag)
+{
+    return set * split + (tag * split >> TAG_BITS);
+}
+
+static size_t slot_count(const ReadCache *cache)
+{
+    return cache->slot_sets * cache->split * SLOT_WAYS;
 }
 
 static uint64_t *slots_for(const ReadCache *cache, uint64_t hash)
 {
-    return cache->slots + (hash >> TAG_BITS) % cache->slot_sets * SLOT_WAYS;
+    return cache->slots + split_set((hash >> TAG_BITS) % cache->slot_sets, cache->split, (uint16_t)hash) * SLOT_WAYS;
 }
 
 static uint64_t *find_slot(const ReadCache *cache, Ids ids)
@@ -87,37 +101,90 @@ void prefetch_admission(const ReadCache *cache, Ids ids, int is_requested)
     }
 }
 
-void cache_entry(ReadCache *cache, const unsigned char *entry, int64_t entry_bytes)
+/* Weigh repeated random reads against all others. The demand is limited to one step, so that it reflects the recent load. */
+static void add_demand(ReadCache *cache, int64_t bytes)
 {
-    uint64_t size = SIZE_BYTES + (uint64_t)entry_bytes, capacity = (uint64_t)cache->capacity_bytes;
-    if (entry_bytes < IDS_BYTES || entry_bytes > INT32_MAX || size > capacity / 2)
+    int64_t demand = least(cache->demand + bytes, cache->step_bytes);
+    cache->demand = demand < -cache->step_bytes ? -cache->step_bytes : demand;
+}
+
+/* Size the slots and the filter for the whole ring, unless they already are. Return whether there was memory.
+ * No slot moves to a lower index, so a `discard_ledgers` that has released the GIL meanwhile misses none. */
+static int enlarge_tables(ReadCache *cache)
+{
+    size_t count = slot_count(cache), split = (cache->ring_bytes / RING_BYTES_PER_SLOT + count - 1) / count;
+    if (split <= 1)
+        return 1;
+    uint64_t *slots = calloc(count * split, sizeof *slots);
+    unsigned char *fetched = slots ? calloc(cache->fetched_bytes, split) : NULL;
+    if (!fetched) {
+        free(slots);
+        return 0;
+    }
+    for (size_t n = 0; n < count; n++)
+        slots[split_set(n / SLOT_WAYS, split, (uint16_t)cache->slots[n]) * SLOT_WAYS + n % SLOT_WAYS] = cache->slots[n];
+    free(cache->slots);
+    free(cache->fetched);
+    cache->slots = slots;
+    cache->split = split;
+    cache->fetched = fetched;
+    cache->fetched_bytes *= split;
+    cache->fetched_count = 0;
+    return 1;
+}
+
+/* Return the offset for a record of this size. At the end of a lap, either grow by a step or start the next lap. */
+static uint64_t make_space(ReadCache *cache, uint64_t size)
+{
+    uint64_t offset = cache->head % cache->ring_bytes;
+    if (offset + size > (uint64_t)cache->capacity_bytes && (uint64_t)cache->capacity_bytes < cache->ring_bytes
+        && cache->demand > 0 && enlarge_tables(cache)) {
+        cache->capacity_bytes = least(cache->capacity_bytes + cache->step_bytes, (int64_t)cache->ring_bytes);
+        cache->demand = 0;
+    }
+    if (offset + size <= (uint64_t)cache->capacity_bytes)
+        return offset;
+    cache->head += cache->ring_bytes - offset; /* a record does not wrap around */
+    cache->used_bytes = cache->capacity_bytes;
+    return 0;
+}
+
+void cache_entry(ReadCache *cache, const unsigned char *entry, int64_t entry_bytes, Admission admission)
+{
+    uint64_t size = SIZE_BYTES + (uint64_t)entry_bytes;
+    if (entry_bytes < IDS_BYTES || entry_bytes > INT32_MAX || size > (uint64_t)cache->capacity_bytes / 2)
         return;
     if (cache->head > HEAD_MAX) {
-        memset(cache->slots, 0, cache->slot_sets * SLOT_WAYS * sizeof *cache->slots);
+        memset(cache->slots, 0, slot_count(cache) * sizeof *cache->slots);
         cache->head = 0;
     }
-    uint64_t hash = hash_ids(read_ids(entry)), *slot = find_slot(cache, read_ids(entry));
-    if (slot) {
-        /* A second copy would only evict other entries. The bytes differ if a read from the disk was corrupt. */
-        const unsigned char *cached = record_in(cache, *slot);
-        if (read_u32(cached) == entry_bytes && !memcmp(cached + SIZE_BYTES, entry, (size_t)entry_bytes))
-            return;
-    } else {
+    /* A second copy would only evict other entries. The bytes differ if a read from the disk was corrupt. */
+    const unsigned char *cached = cached_record(cache, read_ids(entry));
+    if (cached && read_u32(cached) == entry_bytes && !memcmp(cached + SIZE_BYTES, entry, (size_t)entry_bytes))
+        return;
+    add_demand(cache, (int)admission * entry_bytes);
+    uint64_t offset = make_space(cache, size), hash = hash_ids(read_ids(entry));
+    uint64_t *slot = cached ? find_slot(cache, read_ids(entry)) : NULL;
+    if (!slot) {
         uint64_t *set = slot = slots_for(cache, hash);
         for (uint64_t *other = set; other < set + SLOT_WAYS; other++)
             slot = *other < *slot ? other : slot;
     }
-    if (cache->head % capacity + size > capacity) /* a record does not wrap around */
-        cache->head += capacity - cache->head % capacity;
-    unsigned char *record = cache->ring + cache->head % capacity;
+    unsigned char *record = cache->ring + offset;
     write_u32(record, (uint32_t)entry_bytes);
     memcpy(record + SIZE_BYTES, entry, (size_t)entry_bytes);
     *slot = (cache->head + 1) << TAG_BITS | (uint16_t)hash;
     cache->head += size;
-    cache->used_bytes = (long long)(cache->head < capacity ? cache->head : capacity);
+    if ((uint64_t)cache->used_bytes < offset + size)
+        cache->used_bytes = (long long)(offset + size);
 }
 
-int is_fetched_again(ReadCache *cache, Ids ids)
+int admits_first_fetches(const ReadCache *cache)
+{
+    return cache->demand > 0 && cache->used_bytes < STEPS_PER_NORMAL_SIZE * cache->step_bytes;
+}
+
+int is_fetched_again(ReadCache *cache, Ids ids, int64_t entry_bytes)
 {
     if (!cache->fetched_bytes)
         return 0;
@@ -125,6 +192,7 @@ int is_fetched_again(ReadCache *cache, Ids ids)
     unsigned char *byte = cache->fetched + (hash >> 3) % cache->fetched_bytes, bit = (unsigned char)(1 << (hash & 7));
     if (*byte & bit)
         return 1;
+    add_demand(cache, -entry_bytes / FIRST_FETCHES_PER_REPEAT);
     if (++cache->fetched_count > cache->fetched_bytes / FETCHED_BYTES_PER_ENTRY) {
         memset(cache->fetched, 0, cache->fetched_bytes);
         cache->fetched_count = 1;
@@ -221,7 +289,7 @@ static PyObject *add(PyObject *self, PyObject *arguments)
         char *entry;
         if (PyBytes_AsStringAndSize(PyList_GetItem(entries, n), &entry, &size) < 0)
             return NULL;
-        cache_entry(cache, (unsigned char *)entry, size);
+        cache_entry(cache, (unsigned char *)entry, size, STREAMED);
     }
     return Py_NewRef(Py_None);
 }
@@ -286,7 +354,7 @@ static void discard_ledgers(ReadCache *cache, PyObject *ledger_ids)
             cache->chunks[n].used = 0;
     }
     cache->epoch++; /* a fetch may have taken one of these locations meanwhile */
-    for (size_t n = 0; cache->head && n < cache->slot_sets * SLOT_WAYS; share_gil(++n)) {
+    for (size_t n = 0; cache->head && n < slot_count(cache); share_gil(++n)) {
         const unsigned char *record = record_in(cache, cache->slots[n]);
         if (record && is_among(ledger_ids, read_i64(record + SIZE_BYTES)))
             cache->slots[n] = 0;
@@ -335,21 +403,23 @@ static unsigned char *new_ring(size_t size)
 static PyObject *new_cache(PyTypeObject *type, PyObject *arguments, PyObject *keywords)
 {
     (void)keywords;
-    Py_ssize_t size;
-    if (!PyArg_ParseTuple(arguments, "n:ReadCache", &size))
+    Py_ssize_t size, grown_size = 0;
+    if (!PyArg_ParseTuple(arguments, "n|n:ReadCache", &size, &grown_size))
         return NULL;
     ReadCache *cache = (ReadCache *)PyType_GenericAlloc(type, 0);
     if (!cache || size <= 0)
         return (PyObject *)cache;
     cache->capacity_bytes = size;
-    cache->clock = 1;
+    cache->ring_bytes = (uint64_t)(grown_size > size ? grown_size : size);
+    cache->step_bytes = size / STEPS_PER_NORMAL_SIZE;
+    cache->split = cache->clock = 1;
     cache->slot_sets = (size_t)size / RING_BYTES_PER_SLOT / SLOT_WAYS;
     cache->slot_sets = cache->slot_sets < SLOT_SETS_MIN ? SLOT_SETS_MIN : cache->slot_sets;
     cache->chunk_sets = (size_t)size / RING_BYTES_PER_CHUNK_BYTE / (CHUNK_WAYS * sizeof(Chunk));
-    cache->ring = new_ring((size_t)size);
-    cache->slots = calloc(cache->slot_sets * SLOT_WAYS, sizeof *cache->slots);
+    cache->ring = new_ring(cache->ring_bytes);
+    cache->slots = calloc(slot_count(cache), sizeof *cache->slots);
     cache->chunks = calloc(cache->chunk_sets * CHUNK_WAYS + 1, sizeof(Chunk));
-    cache->fetched_bytes = cache->slot_sets * SLOT_WAYS * FETCHED_BYTES_PER_ENTRY;
+    cache->fetched_bytes = slot_count(cache) * FETCHED_BYTES_PER_ENTRY;
     cache->fetched = calloc(cache->fetched_bytes, 1);
     if (cache->ring && cache->slots && cache->chunks && cache->fetched)
         return (PyObject *)cache;
@@ -362,7 +432,7 @@ static void free_cache(PyObject *self)
     ReadCache *cache = (ReadCache *)self;
     PyObject *type = (PyObject *)Py_TYPE(self);
     if (cache->ring)
-        munmap(cache->ring, (size_t)cache->capacity_bytes);
+        munmap(cache->ring, cache->ring_bytes);
     free(cache->slots);
     free(cache->chunks);
     free(cache->fetched);

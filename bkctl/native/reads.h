@@ -61,11 +61,14 @@ typedef struct {
     PyObject ob_base;
     long long capacity_bytes, used_bytes, hits, epoch, read_ahead;
     unsigned char *ring;
-    uint64_t head; /* the bytes that were ever appended to the ring */
+    uint64_t ring_bytes; /* the limit of the capacity; each lap of the ring uses only its first `capacity_bytes` */
+    uint64_t head;       /* the bytes that were ever appended to the ring, or skipped at the end of a lap */
+    int64_t step_bytes;  /* by which the capacity grows */
+    int64_t demand;      /* for growth, in bytes; see `add_demand` */
     uint64_t *slots;
     struct Chunk *chunks;
     unsigned char *fetched; /* a bit for the hash of each entry that was fetched recently */
-    size_t slot_sets, chunk_sets, fetched_bytes, fetched_count;
+    size_t slot_sets, split, chunk_sets, fetched_bytes, fetched_count;
     uint32_t clock, sequential_fetches;
     int64_t recent_bytes;          /* about the largest of the records that were fetched last */
     uint64_t sequences[SEQUENCES]; /* hashes of the ids that sequential readers would fetch next; see `matches_of` */
@@ -76,10 +79,17 @@ typedef struct {
 const unsigned char *cached_record(const ReadCache *cache, Ids ids);
 void prefetch_records(const ReadCache *cache, const Ids *ids, int count);
 void prefetch_admission(const ReadCache *cache, Ids ids, int is_requested);
-void cache_entry(ReadCache *cache, const unsigned char *entry, int64_t entry_bytes);
+
+/* Why an entry is cached. The value is the weight of its size in the demand for growth. */
+typedef enum { STREAMED = -1, LIKELY_REPEATED = 0, REPEATED = 1 } Admission;
+
+void cache_entry(ReadCache *cache, const unsigned char *entry, int64_t entry_bytes, Admission admission);
+
+/* Return whether recent random reads were repeated, and a part of the cache's normal size is still unused. */
+int admits_first_fetches(const ReadCache *cache);
 
 /* Note that an entry was fetched, and return whether it probably was before. */
-int is_fetched_again(ReadCache *cache, Ids ids);
+int is_fetched_again(ReadCache *cache, Ids ids, int64_t entry_bytes);
 
 /* Return the entry's location, or 0, which does not mean that the entry is missing. */
 int64_t cached_location(ReadCache *cache, Ids ids);

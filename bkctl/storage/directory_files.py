@@ -22,6 +22,7 @@ class DirectorySettings:
     journal_directory: Path | None = None  # set if this `current` directory's journals become entry logs here
     piece_bytes_min: int = 0  # see storage.journal.entry_logs
     write_cache_bytes_max: int = 0  # the total to which they may grow, if that is higher
+    read_cache_bytes_max: int = 0  # likewise for the read cache
 
 
 @dataclass(frozen=True, slots=True)

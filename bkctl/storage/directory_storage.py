@@ -109,7 +109,7 @@ class DirectoryStorage(LedgerStates["DirectoryStorage"]):
         # Its jobs may access only this directory, and fail with OSError once the directory is offline.
         self.read_pool = new_pool(TURNS_MAX, "read")
         self.thread = new_pool(1, "storage")
-        self.read_cache = ReadCache(settings.read_cache_bytes)
+        self.read_cache = ReadCache(settings.read_cache_bytes, settings.read_cache_bytes_max)
         halves = settings.write_cache_bytes // 2, settings.write_cache_bytes_max // 2
         self.active, self._spare = WriteCache(*halves), WriteCache(*halves)
         self.flushing: WriteCache | None = None

@@ -64,6 +64,7 @@ class StorageSettings:
     journal_directory: Path | None = None  # set if its files become entry logs of the only ledger directory
     piece_bytes_min: int = 0  # see storage.journal.entry_logs
     write_cache_bytes_max: int = 0  # per ledger directory, if its write caches may grow; see `cache_policy`
+    read_cache_bytes_max: int = 0  # per ledger directory, if its read cache may grow; see `read_cache`
 
     def __post_init__(self) -> None:
         if not self.ledger_directories or len(self.ledger_directories) != len(self.index_directories):
@@ -163,6 +164,7 @@ class LedgerStorage:
                 write_cache_bytes=settings.write_cache_bytes,
                 write_cache_bytes_max=settings.write_cache_bytes_max,
                 read_cache_bytes=settings.read_cache_bytes,
+                read_cache_bytes_max=settings.read_cache_bytes_max,
                 read_ahead_count=settings.read_ahead_count,
                 entry_log_bytes_max=settings.entry_log_bytes_max,
                 journal_directory=settings.journal_directory,

@@ -3,7 +3,11 @@
 The compiled class keeps the entries in a ring, and locations in a table of a 32nd of that size. The Python
 class caches no locations, and keeps two generations of entries: when the young one reaches half the size
 limit, it replaces the old one. Like upstream, both evict the oldest entries first. The compiled fetch
-admits a requested entry only if it has fetched it before, so that a single pass needs no memory.
+admits a requested entry only if it has fetched it before, so that a single pass needs no memory. While
+random reads are being repeated, it also fills the unused part of the normal size with first fetches.
+
+Only the compiled class grows. When its ring is full, it adds a quarter of its normal size instead of
+evicting, provided that repeated random reads outweigh the other recent fetches. It never shrinks.
 
 Nothing in the cache is stale, because:
 
@@ -33,10 +37,15 @@ _COUNT_MIN = 1024
 
 @loop
 class ReadCache:
-    """Maps entry keys to entries, bounded in both bytes and count. Thread-safe."""
+    """Maps entry keys to entries, bounded in both bytes and count. Thread-safe.
 
-    def __init__(self, size_bytes_max: int) -> None:
-        self._generation_bytes_max = size_bytes_max // 2
+    Args:
+        normal_bytes: The capacity at the start.
+        _bytes_max: The capacity to which the compiled class may grow, if that is higher.
+    """
+
+    def __init__(self, normal_bytes: int, _bytes_max: int = 0, /) -> None:
+        self._generation_bytes_max = normal_bytes // 2
         self._generation_count_max = max(self._generation_bytes_max // _ENTRY_BYTES_MIN, _COUNT_MIN)
         self._young: dict[bytes, bytes] = {}
         self._old: dict[bytes, bytes] = {}

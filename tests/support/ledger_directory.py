@@ -25,12 +25,24 @@ class Disk:
     """One ledger directory with its garbage collector. An entry log holds about seven entries."""
 
     def __init__(
-        self, path: Path, fs: OsFs | None = None, log_bytes: int = 8 * KIB, read_cache_bytes: int = 0
+        self,
+        path: Path,
+        fs: OsFs | None = None,
+        log_bytes: int = 8 * KIB,
+        read_cache_bytes: int = 0,
+        read_cache_bytes_max: int = 0,
     ) -> None:
         self.current = path / "current"
         self.fs = fs or OsFs()
         self.storage = LedgerStorage(
-            StorageSettings([path], [path], 640 * KIB, read_cache_bytes, entry_log_bytes_max=log_bytes),
+            StorageSettings(
+                [path],
+                [path],
+                640 * KIB,
+                read_cache_bytes,
+                entry_log_bytes_max=log_bytes,
+                read_cache_bytes_max=read_cache_bytes_max,
+            ),
             self.fs,
         )
         self.storage.open()

@@ -11,6 +11,7 @@ from bkctl.config.bookie import MIB, BookieSettings, load_bookie_settings
 from bkctl.config.fields import nominal
 from bkctl.config.memory_budget import plan_memory, total_among
 from bkctl.runtime.memory_limit import MemoryLimit
+from bkctl.server.storage_settings import storage_settings
 
 # The budget's attribute, and the unit of the key.
 SIZES = {
@@ -69,9 +70,22 @@ def test_the_defaults_fit_a_small_container_and_use_a_large_one() -> None:
     assert small.fits
     assert small.write_cache_bytes >= nominal(settings.write_cache_mib) * MIB
     assert large.write_cache_bytes >= 512 * MIB
-    assert large.read_cache_bytes == nominal(settings.read_cache_mib) * MIB
+    assert large.read_cache_bytes > nominal(settings.read_cache_mib) * MIB
     assert large.connections_bytes == nominal(settings.held_bytes_max)
     assert large.queued_add_bytes == nominal(settings.queued_add_bytes_max)
+
+
+@pytest.mark.parametrize(
+    ("size", "limit_mib", "normal_mib", "grown_mib"),
+    [("auto", 256, 8, 8), ("auto", 65_536, 64, 512), ("64", 65_536, 64, 64), ("1000", 65_536, 1000, 1000)],
+)
+def test_only_an_automatic_read_cache_may_grow(
+    size: str, limit_mib: int, normal_mib: int, grown_mib: int
+) -> None:
+    keys = {"dbStorage_readAheadCacheMaxSizeMb": size, "bkctl.journalPieceBytesMin": "0"}
+    settings = load_bookie_settings(None, keys)
+    storage = storage_settings(settings, plan_memory(settings, MemoryLimit(limit_mib * MIB)))
+    assert (storage.read_cache_bytes, storage.read_cache_bytes_max) == (normal_mib * MIB, grown_mib * MIB)
 
 
 def test_the_manual_shows_the_calculated_sizes() -> None:
