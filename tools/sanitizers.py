@@ -27,6 +27,7 @@ _SELECTED_PATHS = [
         "server/test_journal_callbacks.py",
         "storage/journal/test_group_commit.py",
         "storage/test_fs.py",
+        "storage/test_read_patterns.py",
         "wire/test_add_run.py",
     )
 ]
