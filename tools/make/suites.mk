@@ -4,6 +4,9 @@ CORE := tests/unit/formats tests/unit/wire tests/unit/quorum tests/golden
 # The default tier, and the tests that are in the system tier only because they are slow.
 WITHOUT_TOOLS := --tier default,system -m 'not system and not zookeeper' --ignore tests/integration
 SANITIZED := build/sanitizers/_loops.abi3.so
+RACE_CHECKED := build/races/_loops.abi3.so
+THREADED := $(addprefix tests/unit/,native/test_outbox.py server/test_journal_callbacks.py \
+  server/requests/test_located_fetch.py storage/journal/test_group_commit.py)
 NEXT_YEAR := build/next_year.so
 
 ##@ More tests
@@ -47,6 +50,15 @@ $(SANITIZED): $(NATIVE_SOURCES) tools/make/suites.mk $(READY)
 	@mkdir -p $(@D)
 	CC=gcc CFLAGS="-O1 -g -fno-omit-frame-pointer -fsanitize=address,undefined -fno-sanitize-recover=all" \
 	  $(BIN)/python hatch_build.py $@
+
+test-races: needs-test-sanitizers native $(RACE_CHECKED) ## the tests of the C extension's threads under ThreadSanitizer
+	$(FIXED_ADDRESSES) env LD_PRELOAD="$$(gcc -print-file-name=libtsan.so)" TSAN_OPTIONS=halt_on_error=1 \
+	  PYTHONMALLOC=malloc BKCTL_SANITIZED=$(RACE_CHECKED) \
+	  $(BIN)/python -m pytest -q --capture=sys -p tools.sanitizers --tier default,system $(or $(TESTS),$(THREADED))
+
+$(RACE_CHECKED): $(NATIVE_SOURCES) tools/make/suites.mk $(READY)
+	@mkdir -p $(@D)
+	CC=gcc CFLAGS="-O1 -g -fsanitize=thread" $(BIN)/python hatch_build.py $@
 
 lowest: $(VENV)-lowest/.ready native ## the tests that need no tools, with the oldest dependencies that pyproject.toml allows
 	$(VENV)-lowest/bin/python -m pytest $(PARALLEL) $(WORKERS) $(WITHOUT_TOOLS) \

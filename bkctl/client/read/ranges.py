@@ -9,6 +9,7 @@ arrive promptly.
 
 import asyncio
 import logging
+import operator
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
@@ -17,7 +18,6 @@ from typing import Any, cast
 
 from bkctl.client.ensemble.bookie_watcher import BookieWatcher
 from bkctl.client.read.batch_reads import BatchReader
-from bkctl.client.read.deadlines import Deadlines, Interruptible
 from bkctl.client.settings import ClientSettings
 from bkctl.client.transport.channel import BookieChannel
 from bkctl.client.transport.pool import BookiePool
@@ -27,6 +27,8 @@ from bkctl.quorum.reads import Groups, SegmentRead, replica_orders
 from bkctl.quorum.schedule import RoundRobinSchedule
 from bkctl.runtime import running_time
 from bkctl.runtime.backoff import Backoff
+from bkctl.runtime.deadlines import Deadlines
+from bkctl.runtime.interruptible import Interruptible
 from bkctl.runtime.tasks import cancel
 from bkctl.types import BookieId, BookieIndex, EntryId, LedgerId
 
@@ -58,8 +60,7 @@ class RangeReader:
         self.settings = settings
         self.slow_s = settings.speculative_read_timeout_ms / 1000  # delay of a speculative read
         self.recheck_s = running_time.step_of(self.slow_s)  # for a read that the link delays
-        self.deadlines = Deadlines(self.slow_s)  # for the first speculative read
-        self._first_steps = Deadlines(min(self.slow_s, self.recheck_s))  # of the timeouts of prefixes
+        self.deadlines = Deadlines[Callable[[], None]](operator.call)
         self._count = 0
         self._slow_until_s: dict[BookieId, float] = {}
         self._batch_readers = defaultdict[BookieId, BatchReader](BatchReader)
@@ -137,7 +138,7 @@ class RangeReader:
             is_delayed = partial(self.is_delayed, bookie_id, sent_s)
             timer = running_time.Timer(left_s, block.interrupt, self.recheck_s, extend=is_delayed)
 
-        self._first_steps.add(start_timer, sent_s)
+        first_step = self.deadlines.add(min(self.slow_s, self.recheck_s), start_timer)
         try:
             with block:
                 return await channel.batch_read(
@@ -146,7 +147,7 @@ class RangeReader:
         except BookKeeperError:
             return None
         finally:
-            self._first_steps.discard(start_timer)
+            self.deadlines.cancel(first_step)
             if timer is not None:
                 timer.cancel()
         return None
@@ -271,12 +272,12 @@ class _Requests:
         """Run a request in the caller's task, until it finishes or the read ends."""
         with Interruptible() as block:
             self._wake = block.interrupt
-            self._reader.deadlines.add(self._on_timeout, self._loop.time())
+            deadline = self._reader.deadlines.add(self._reader.slow_s, self._on_timeout)
             try:
                 groups = await self._request(index, entry_ids)
             finally:
                 self._wake = None
-                self._reader.deadlines.discard(self._on_timeout)
+                self._reader.deadlines.cancel(deadline)
             self._continue(groups)
 
     async def _request(self, index: BookieIndex, entry_ids: list[EntryId]) -> Groups:
