@@ -7,13 +7,16 @@ from typing import Any
 KIB = 1024
 REPLICATION = {"ensemble": 3, "write": 3, "ack": 2}  # unless a load has other values
 
+# bkctl's bookies wait as long for a group commit as the recommended Java bookies, instead of their own 2 ms.
+GROUP_WAIT: dict[str, object] = {"journalMaxGroupWaitMSec": 1}
+
 # Bookies use their defaults, except for their directories, address, metadata service and these settings.
 # "Recommended" follows the advice for SSDs in Apache BookKeeper's documentation and Pulsar's configuration.
 JAVA_SETTINGS: dict[str, dict[str, object]] = {
     "java": {},
     "java-recommended": {
         "ledgerStorageClass": "org.apache.bookkeeper.bookie.storage.ldb.DbLedgerStorage",
-        "journalMaxGroupWaitMSec": 1,
+        **GROUP_WAIT,
         "journalAdaptiveGroupWrites": "true",
         "journalBufferedWritesThreshold": 524288,
         "journalPreAllocSizeMB": 16,

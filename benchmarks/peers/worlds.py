@@ -21,7 +21,7 @@ from typing import Any
 import psutil
 
 from benchmarks.measurements.budget import synced
-from benchmarks.peers.cells import JAVA_SETTINGS, KIB, Contender
+from benchmarks.peers.cells import GROUP_WAIT, JAVA_SETTINGS, KIB, Contender
 from bkctl.client.transport.pool import BookiePool
 from bkctl.errors import BkctlError
 from bkctl.formats.bookie_identity import BookieTarget
@@ -259,7 +259,7 @@ def world(
     bookies: tuple[Bookie, ...]
     keys = Authority().write_pem(home / "keys") if contender.tls else {}
     if contender.bookies == "bkctl":
-        bookies = tuple(DefaultBookie(uri, home / name, name, keys) for name in names)
+        bookies = tuple(DefaultBookie(uri, home / name, name, GROUP_WAIT | keys) for name in names)
         for bookie in bookies:
             bookie.program = program or bookie.program
     else:

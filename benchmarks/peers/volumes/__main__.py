@@ -28,7 +28,7 @@ def _parser() -> argparse.ArgumentParser:
     add("--checkout", type=Path, default=DOCS.parent, help="of the measured bkctl bookie; default: this one")
     add("--runs", type=int, default=1)
     add("--seconds", type=float, default=sizes.seconds, help="of each load; default: %(default)s")
-    add("--warm-up-seconds", type=float, default=20, help="at most, for the JIT; default: %(default)s")
+    add("--warm-up-seconds", type=float, default=90, help="at most, for the JIT; default: %(default)s")
     add("--entry-bytes", type=int, default=sizes.entry_bytes, help="default: %(default)s")
     add("--memory-mib", type=int, default=sizes.memory_mib, help="of each bookie; default: %(default)s")
     return parser

@@ -12,7 +12,7 @@ from pathlib import Path
 import psutil
 
 from benchmarks.measurements.usage import Usage
-from benchmarks.peers.cells import JAVA_SETTINGS
+from benchmarks.peers.cells import GROUP_WAIT, JAVA_SETTINGS
 from benchmarks.peers.checkouts import Checkout
 from benchmarks.peers.clients import Row
 from benchmarks.peers.jit import JitWatch
@@ -101,7 +101,7 @@ def running_site(setup: Setup, product: Apache | Checkout, mib: int, uri: str, l
 def _bookie(product: Apache | Checkout, uri: str, home: Path, http_port: int, mib: int) -> Bookie:
     http = {"httpServerEnabled": "true", "httpServerHost": "127.0.0.1", "httpServerPort": http_port}
     if isinstance(product, Checkout):
-        own = DefaultBookie(uri, home, home.name, http)
+        own = DefaultBookie(uri, home, home.name, GROUP_WAIT | http)
         own.program = product.program
         return own
     other = DefaultJavaBookie(product, uri, home, home.name, JAVA_SETTINGS["java-recommended"] | http)
