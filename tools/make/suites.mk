@@ -40,7 +40,7 @@ $(NEXT_YEAR): tests/released/next_year.c
 # With the strongest address randomization, the ASan of GCC 12 crashes at random as it starts.
 FIXED_ADDRESSES = $(shell setarch -R true 2>/dev/null && echo setarch -R)
 
-test-sanitizers: needs-test-sanitizers native $(SANITIZED) ## the tests of the C extension under ASan and UBSan; see tools/sanitizers.py
+test-sanitizers: needs-test-sanitizers native $(SANITIZED) test-races ## the tests of the C extension under ASan, UBSan and TSan; see tools/sanitizers.py
 	$(FIXED_ADDRESSES) env LD_PRELOAD="$$(gcc -print-file-name=libasan.so) $$(gcc -print-file-name=libubsan.so)" \
 	  ASAN_OPTIONS=detect_leaks=0:abort_on_error=1 UBSAN_OPTIONS=print_stacktrace=1:abort_on_error=1 \
 	  PYTHONMALLOC=malloc BKCTL_SANITIZED=$(SANITIZED) \
@@ -54,7 +54,7 @@ $(SANITIZED): $(NATIVE_SOURCES) tools/make/suites.mk $(READY)
 test-races: needs-test-sanitizers native $(RACE_CHECKED) ## the tests of the C extension's threads under ThreadSanitizer
 	$(FIXED_ADDRESSES) env LD_PRELOAD="$$(gcc -print-file-name=libtsan.so)" TSAN_OPTIONS=halt_on_error=1 \
 	  PYTHONMALLOC=malloc BKCTL_SANITIZED=$(RACE_CHECKED) \
-	  $(BIN)/python -m pytest -q --capture=sys -p tools.sanitizers --tier default,system $(or $(TESTS),$(THREADED))
+	  $(BIN)/python -m pytest -q --capture=sys -p tools.sanitizers --tier default,system $(THREADED)
 
 $(RACE_CHECKED): $(NATIVE_SOURCES) tools/make/suites.mk $(READY)
 	@mkdir -p $(@D)
