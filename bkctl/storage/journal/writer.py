@@ -153,6 +153,7 @@ class Journal:
         self.free_bytes_min = 0
         self.ending = False  # roll the file after the next group, whatever its size
         self.appended = 0  # calls of `append`
+        self.recent_sync_ns = 0  # the mean duration of the syncs of about the last 20 ms
         self.waits_for_space = False
 
     @property
@@ -210,6 +211,7 @@ class Journal:
             return
         with self._settling:
             statistics, journal_id = self._statistics, self._mark[0]
+            before_ns = statistics.sync.sum_ns
             groups, size_bytes, end = self._compiled.collect(
                 journal_id, statistics.write, statistics.sync, self._unanswered
             )
@@ -217,6 +219,7 @@ class Journal:
                 self._mark = journal_id, end
                 statistics.size_bytes += size_bytes
                 statistics.groups += groups
+                self.recent_sync_ns = (statistics.sync.sum_ns - before_ns) // groups
 
     def start(self, now_ms: int, after_id: int = 0) -> None:
         """Open a new file and start the thread. The wall time `now_ms` names a directory's first file.
@@ -411,7 +414,8 @@ class Journal:
     def _synced(self, file: JournalChannel, started_ns: int) -> None:
         """Advance the mark after a sync that started at `started_ns`."""
         synced_ns = time.monotonic_ns()
-        self._statistics.sync.record(synced_ns - started_ns)
+        self.recent_sync_ns = synced_ns - started_ns
+        self._statistics.sync.record(self.recent_sync_ns)
         self._unsynced = False
         self._synced_s = synced_ns / 10**9
         self._mark = file.journal_id, file.position
