@@ -9,6 +9,9 @@ clients, unless readOnlyModeOnAnyDiskFullEnabled is false. Copies leave bkctl.cl
 to the clients. The programs that copy keep to that limit. The bookie cannot enforce it, because the recovery
 of a ledger sends the same requests.
 
+While deleted ledgers are in their grace period, copies also leave what writers need until these periods end,
+because a shortage would end them early. Only a repair that has no other target may count on that space.
+
 Source: none. Upstream reports only the total and the free bytes.
 """
 
@@ -54,11 +57,14 @@ class _Room:
     garbage: Reclaimable
     is_full: bool
 
-    def left(self, freed: _Freed, *, for_copies: bool) -> float:
+    def left(self, freed: _Freed, *, for_copies: bool, is_repair: bool) -> float:
         freed_bytes = freed(self.garbage)
         if self.is_full and not freed_bytes:
             return 0
-        return max(0, self.size_bytes + freed_bytes - (self.kept_bytes if for_copies else 0))
+        spare_bytes = freed_bytes - (self.kept_bytes if for_copies else 0)
+        if for_copies and not is_repair:  # a shortage uses the garbage before it ends a period
+            spare_bytes = min(spare_bytes, self.garbage.copy_bytes - self.garbage.writer_bytes)
+        return max(0, self.size_bytes + spare_bytes)
 
 
 def index_share_of(added_bytes: int, adds: int) -> float:
@@ -89,7 +95,7 @@ def capacity_of(
     usable_bytes = pools.usable_bytes(lambda _: 0) if is_writable else 0
     now = pools.accepted(lambda _: 0, for_copies=True)
     later = pools.accepted(lambda garbage: garbage.copy_bytes, for_copies=True)
-    for_repairs = pools.accepted(lambda garbage: garbage.repair_bytes, for_copies=True)
+    for_repairs = pools.accepted(lambda garbage: garbage.repair_bytes, for_copies=True, is_repair=True)
     has_deletions = lacks_only_space and any(for_repairs[pool] > later[pool] for pool in later)
     later_bytes = pools.usable_bytes(lambda garbage: garbage.client_bytes) if lacks_only_space else 0
     distinct = [*dict.fromkeys(pools.of_directories)]
@@ -141,9 +147,14 @@ class _Pools:
             for pool, group in ((group[0].device, group) for group in groups)
         }
 
-    def accepted(self, freed: _Freed, *, for_copies: bool) -> Mapping[int | None, int]:
+    def accepted(
+        self, freed: _Freed, *, for_copies: bool, is_repair: bool = False
+    ) -> Mapping[int | None, int]:
         """Return the entries that fit into each pool with ledger directories."""
-        left = {pool: room.left(freed, for_copies=for_copies) for pool, room in self._rooms.items()}
+        left = {
+            pool: room.left(freed, for_copies=for_copies, is_repair=is_repair)
+            for pool, room in self._rooms.items()
+        }
         indexes = Counter(index for _, index in self._in_service)
         accepted: dict[int | None, int] = {pool: int(left[pool]) for pool, _ in self._in_service}
         for pool, index in self._in_service:

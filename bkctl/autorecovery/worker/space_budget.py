@@ -63,7 +63,11 @@ def unlimited(_size_bytes: int) -> AbstractAsyncContextManager[object]:
 
 
 class Shortage(NamedTuple):
-    """A copy that does not fit on one bookie. `is_contended` means that only other claims prevent it."""
+    """A copy that does not fit on one bookie.
+
+    `is_contended` means that only other claims prevent it, and `has_deletions` that the bookie has more space
+    for it once grace periods have ended.
+    """
 
     bookie_id: BookieId
     pool: int
@@ -71,6 +75,7 @@ class Shortage(NamedTuple):
     available_bytes: int
     is_contended: bool
     is_repair: bool
+    has_deletions: bool = False
 
 
 class NoSpaceError(NotEnoughBookiesError):
@@ -87,6 +92,8 @@ class NoSpaceError(NotEnoughBookiesError):
         self.shortages, best = tuple(ranked[: self._KEPT]), ranked[0]
         self.is_contended = best.is_contended
         remedy = "other copies have claimed the rest" if best.is_contended else SPACE_REMEDY
+        if not best.is_contended and any(each.has_deletions for each in ranked):
+            remedy = f"try again when the grace period of deleted ledgers has ended, or {remedy}"
         super().__init__(
             f"a copy needs {format_bytes(with_margin(best.size_bytes))}, but its best target,"
             f" {best.bookie_id}, has {format_bytes(best.available_bytes)} left for copies; {remedy}"
@@ -159,7 +166,8 @@ class _Target:
         shortage = Shortage(
             self.bookie_id, self._pool(ledger_id), size_bytes, available_bytes, is_contended, claim.is_repair
         )
-        return NoSpaceError([shortage], has_begun=claim.has_begun)
+        has_deletions = bool(account.reading.deleted_bytes) and not claim.is_repair
+        return NoSpaceError([shortage._replace(has_deletions=has_deletions)], has_begun=claim.has_begun)
 
 
 class SpaceBudget:

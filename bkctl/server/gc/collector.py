@@ -66,6 +66,7 @@ log = logging.getLogger(__name__)
 _RETRY_S = 5.0  # first retry delay after a metadata store failure or a full disk; doubles each time
 _SLOW_SEARCH_S = 1.0
 _COPIES_POLL_S = 60.0  # at least, because collections can follow each other within a second
+_OFFERED_BYTES = 256 << 20  # what copies may add after a report of the space, before they read the next one
 _LEDGERS = "ledgers"  # the subject of the errors that concern no single directory
 
 
@@ -135,7 +136,8 @@ class GarbageCollector:
         self._reclaimable: Sequence[Reclaimable] | None = None
         self._changed = asyncio.Event()  # the next collection may be due earlier
         self._search_duration = JobDuration()
-        self._added_bytes = 0  # at the last search
+        self._added_bytes = self._copied_bytes = 0  # at the last search
+        self._offered_bytes = 0  # since then
         self._has_deletions = False  # in the last search
         self._last_deletion_s = -math.inf
         self._retry_at_s, self._retries = math.inf, Backoff(_RETRY_S, self.policy.interval_s)
@@ -206,13 +208,21 @@ class GarbageCollector:
     def free_for_repairs(self, awaited_bytes: Sequence[int]) -> None:
         """End grace periods if repairs cannot otherwise send these bytes to the disk of each directory."""
         self._grace.check_disks(awaited_bytes)
+        self._reclaimable = None
 
     def reclaimable(self) -> Sequence[Reclaimable]:
-        """Return the garbage that each directory frees by itself. It is summed once for each disk check."""
+        """Return the garbage that each directory frees by itself. It is summed once for each disk check.
+
+        Copies may follow the report that includes it, so this can make a search for deleted ledgers due.
+        """
+        self._offered_bytes = _OFFERED_BYTES
+        self._changed.set()
         if self._reclaimable is None:
             known = ((worker.state, worker.sweeper.survey) for worker in self._workers)
             self._reclaimable = [
-                predict_reclaimable(self.policy, state, survey) if state and survey else Reclaimable()
+                predict_reclaimable(self.policy, state, survey, self._grace.writer_bytes(state.disk))
+                if state and survey
+                else Reclaimable()
                 for state, survey in known
             ]
         return self._reclaimable
@@ -304,6 +314,11 @@ class GarbageCollector:
         disks = self._pressed_disks()
         if not self._deleted.has_run and any(disk.pressure for disk in disks):
             added_bytes = math.inf  # the adds before the start are unknown
+        copied_bytes = self._shared.load.copied_bytes - self._copied_bytes + self._offered_bytes
+        for disk in disks:
+            writer_bytes = self._grace.required_bytes(disk, self.policy.grace_s)
+            if planner.copies_need_search(disk, copied_bytes, writer_bytes):
+                added_bytes = math.inf
         interval_s = planner.collection_interval_s(
             self.policy, disks, added_bytes, self._search_duration.seconds
         )
@@ -339,13 +354,15 @@ class GarbageCollector:
 
     async def _delete_missing(self) -> None:
         shared, began_s, scope = self._shared, now_s(), self._deleted.begin(Scope.EXPIRED)
-        self._added_bytes = shared.load.added_bytes
+        self._added_bytes, self._copied_bytes = shared.load.added_bytes, shared.load.copied_bytes
+        self._offered_bytes = 0
         delete = partial(shared.ledgers.delete_missing, ends_grace=scope is Scope.ALL)
         if not shared.attempts.errors:
             self._retries.reset()
         self._retry_at_s = math.inf
         self._has_deletions = await self._attempt_deletion(delete) or bool(self._removals.deleted)
         self._deleted.end()
+        self._reclaimable = None
         self._search_duration.note_run(began_s)
         for schedule in self._schedules:
             schedule.collection_s = now_s()

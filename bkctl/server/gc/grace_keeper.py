@@ -31,6 +31,7 @@ _STORE_UPTIME_SHARE = 0.05
 _PAUSE_POLL_S = 10.0
 _RELIEF_INTERVAL_S = 0.5, 10.0  # the bounds of the wait after an attempt that has found nothing to delete
 _RELIEF_IDLE_FACTOR = 10
+_REPAIR_S = 10.0  # how long a repair is assumed to continue after it has asked for space
 
 
 class GraceKeeper:
@@ -59,6 +60,7 @@ class GraceKeeper:
         self._relief_duration = JobDuration()
         self._requested_bytes: Sequence[int] = ()  # by repairs, for the next relief
         self._awaited_bytes: dict[DirectoryWorker, int] = {}  # the same for the current one
+        self._repair_until_s = -math.inf
         self._changed = asyncio.Event()
         self._started_s = self._relieve_at_s = now_s()
         self._last_run_s = -math.inf  # when one of the first two jobs last ended
@@ -114,6 +116,8 @@ class GraceKeeper:
         `awaited_bytes` is what repairs wait to send to the disk of each directory. It counts for one relief,
         because a repair repeats its request for as long as it waits.
         """
+        if any(awaited_bytes):
+            self._repair_until_s = now_s() + _REPAIR_S
         if self._reliefs.is_running:
             return
         self._requested_bytes = awaited_bytes or self._requested_bytes
@@ -123,6 +127,23 @@ class GraceKeeper:
         self._requested_bytes = ()
         if (self._deleted or self._moved) and self._short_disks():
             self._reliefs.start()
+
+    def writer_bytes(self, disk: Disk) -> int:
+        """Return what copies must leave to the writers of each directory, so that no period ends early.
+
+        A repair that has no other target outranks the periods, and during a pause none of them can end.
+        """
+        left_s = self._deleted.last_end_s(self._shared.policy.grace_s) - now_s()
+        if left_s <= 0 or now_s() < self._repair_until_s or self._shared.garbage.is_paused:
+            return 0
+        return self.required_bytes(disk, left_s) // disk.ledger_directories
+
+    def required_bytes(self, disk: Disk, left_s: float) -> int:
+        """Return the space with which the current writers cause no shortage on a disk for this long."""
+        load, share = self._shared.load, disk.ledger_directories / len(self._workers)
+        # The sustained rate falls in every lull, during which a copy would take the space.
+        bytes_per_s = load.added_bytes_per_s if load.sustained_bytes_per_s else 0
+        return shortage.required_bytes(disk, share * bytes_per_s, left_s)
 
     def _missing_bytes(self, disk: Disk) -> int:
         share = disk.ledger_directories / len(self._workers)

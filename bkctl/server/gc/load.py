@@ -62,6 +62,10 @@ class ClientLoad:
         """The adds of writers. Copies do not count, because they stop before they fill a disk."""
         return self._statistics.adds.size_bytes - self._statistics.recovery_bytes
 
+    @property
+    def copied_bytes(self) -> int:
+        return self._statistics.recovery_bytes
+
     def sample(self) -> None:
         if (waited_s := self._waits.total_s(Resource.THROTTLE)) > self._waited_s:
             self._waited_s, self._waited_until_s = waited_s, now_s()

@@ -101,6 +101,15 @@ def collection_interval_s(
     return interval_s
 
 
+def copies_need_search(disk: Disk, copied_bytes: int, writer_bytes: int) -> bool:
+    """Return whether the copies since the last search approach the space that a deletion would withhold.
+
+    `writer_bytes` is what the writers need during a whole grace period.
+    """
+    share_bytes = _HEADROOM_PER_COLLECTION * (disk.acceptable_bytes - writer_bytes)
+    return writer_bytes > disk.client_bytes and copied_bytes >= max(share_bytes, disk.log_bytes)
+
+
 def moved_interval_s(policy: GcPolicy, disks: Collection[Disk], took_s: float, backoff: int = 1) -> float:
     """Return the interval between the searches for moved replicas, the last of which lasted `took_s`."""
     if policy.moved_interval_s <= 0:

@@ -17,21 +17,25 @@ class Reclaimable(NamedTuple):
     """The garbage that returns for clients, and for copies, which stop at a lower pressure.
 
     `repair_bytes` is `copy_bytes` together with what the ledgers in their grace period would free.
+    `writer_bytes` is what writers need until these periods end by themselves.
     """
 
     client_bytes: int = 0
     copy_bytes: int = 0
     repair_bytes: int = 0
+    writer_bytes: int = 0
 
 
-def predict_reclaimable(policy: GcPolicy, state: planner.DirectoryState, survey: Survey) -> Reclaimable:
+def predict_reclaimable(
+    policy: GcPolicy, state: planner.DirectoryState, survey: Survey, writer_bytes: int = 0
+) -> Reclaimable:
     """Return the garbage that compactions free without a request."""
     client_bytes = _freed_when_full(policy, state, survey)
     copy_bytes = repair_bytes = min(client_bytes, _freed_at_copy_limit(policy, state, survey))
     if (after := survey.after_deletions) is not None:
         compacted_bytes = _freed_at_copy_limit(policy, replace(state, since_deletion_s=0), after)
         repair_bytes = max(copy_bytes, survey.deleted_log_bytes + compacted_bytes)
-    return Reclaimable(client_bytes, copy_bytes, repair_bytes)
+    return Reclaimable(client_bytes, copy_bytes, repair_bytes, writer_bytes)
 
 
 def _freed_when_full(policy: GcPolicy, state: planner.DirectoryState, survey: Survey) -> int:

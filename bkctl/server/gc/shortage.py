@@ -21,13 +21,18 @@ _ENTRY_BYTES = 1024  # for a rate that is set in entries
 _NEGLIGIBLE_LOG_SHARE = 1 / 64
 
 
+def required_bytes(disk: Disk, added_bytes_per_s: float, later_s: float = 0) -> int:
+    """Return the space above the floor with which adds at this rate cause no shortage until `later_s`."""
+    expected_bytes = int(added_bytes_per_s * HORIZON_S)
+    working_bytes = min(disk.working_bytes, 2 * expected_bytes)  # an idle bookie needs none
+    return int(added_bytes_per_s * later_s) + expected_bytes + working_bytes
+
+
 def missing_bytes(disk: Disk, added_bytes_per_s: float) -> int:
     """Return how much must be freed so that the disk accepts adds at this rate, or 0."""
     if not disk.pressure:
         return 0
-    expected_bytes = int(added_bytes_per_s * HORIZON_S)
-    working_bytes = min(disk.working_bytes, 2 * expected_bytes)  # an idle bookie needs none
-    missing = disk.floor_bytes + expected_bytes + working_bytes - disk.usable_bytes
+    missing = disk.floor_bytes + required_bytes(disk, added_bytes_per_s) - disk.usable_bytes
     # Space returns one log at a time.
     return max(missing, disk.log_bytes) if missing > 0 or disk.is_full else 0
 

@@ -248,6 +248,7 @@ async def test_deleted_ledgers_yield_only_to_a_repair_without_another_target(clu
         assert ("the replicas need" not in ((await admin.plan_decommission(B1)).refusal or "")) == fits
         errors = (await admin.recover_bookies(await admin.plan_recovery(B1))).errors
     assert (ledger_id not in errors, spare.deleted_bytes) == (fits, 0 if case == "lost" else SIZE)
+    assert ("grace period" in str(errors.get(ledger_id))) == (case == "running")
 
 
 async def test_a_rebalance_counts_only_its_successful_moves_as_garbage(cluster):

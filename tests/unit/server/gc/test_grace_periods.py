@@ -8,10 +8,10 @@ from bkctl.formats import grace_periods
 from bkctl.formats import request_v2 as v2
 from bkctl.formats.pb import wire_pb2 as pb
 from bkctl.metadata.deletion_pause import set_deletions_paused
-from bkctl.server.gc import shortage
+from bkctl.server.gc import collector, policy, shortage
 from tests.support.embedded_bookie import KEY, Wire
 from tests.support.small_disks import MIB
-from tests.unit.server.gc.filling_world import bookie_on_small_disks, delete, entry_of, write
+from tests.unit.server.gc.filling_world import ENTRY_BYTES, bookie_on_small_disks, delete, entry_of, write
 from tests.unit.server.gc_world import ME, described, world
 
 pytestmark = pytest.mark.simulated
@@ -205,3 +205,67 @@ async def test_the_adds_of_a_move_end_no_period(tmp_path):
             await w.server.flush()
             await asyncio.sleep(0.1)
         assert w.held() == {1, 2, 3, 4, 9}
+
+
+async def write_slowly(w, seconds):
+    """Add 32 KiB/s to ledger 5."""
+    for _ in range(seconds // 2):
+        await write(w, 1, 5)
+        await asyncio.sleep(2)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("noticed_after", ["report", "copies"])
+async def test_a_move_leaves_what_writers_need_until_the_periods_end(tmp_path, monkeypatch, noticed_after):
+    monkeypatch.setattr(policy, "GRACE_PERIOD_S", 180)
+    async with bookie_on_small_disks(tmp_path) as w:
+        await write(w, 48, 1)
+        w.volumes[0].fill_to(0.6)
+        await write_slowly(w, 62)
+        await w.server.collector.collect()
+        await delete(w, 1)
+        if noticed_after == "report":
+            w.server.capacity()
+            await asyncio.sleep(0.5)
+            assert w.server.collector.status().grace_ledgers == 1
+        else:  # as on a disk that is too large for the copies after a single report to matter
+            monkeypatch.setattr(collector, "_OFFERED_BYTES", 0)
+        await w.create(described([ME]), 4)
+        wire, entry_id = await Wire.to(w.server), 0
+        writer = asyncio.create_task(write_slowly(w, 170))
+        while w.server.capacity().copy_bytes >= ENTRY_BYTES:
+            assert (await wire.ask(v2.AddRequest(v2.RECOVERY_ADD, KEY, entry_of(4, entry_id)))).rc == 0
+            await asyncio.sleep(0.01)
+            entry_id += 1
+        await writer
+        assert w.held() == {1, 4, 5}
+        assert entry_id * ENTRY_BYTES > 10 * MIB
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("event", ["writers stop", "periods end", "pause", "repair waits"])
+async def test_the_space_for_writers_is_withheld_only_while_that_protects_a_period(tmp_path, event):
+    def withheld_bytes():
+        capacity = w.server.capacity()
+        return capacity.usable_bytes - capacity.copy_bytes - int(0.05 * capacity.total_bytes)
+
+    async with bookie_on_small_disks(tmp_path) as w:
+        await delete_one_by_one(w)
+        w.volumes[0].fill_to(0.7)
+        await write_slowly(w, 10)
+        capacity = w.server.capacity()
+        assert capacity.copy_bytes == 0
+        assert capacity.for_repairs().copy_bytes == pytest.approx(withheld_bytes() + 9 * MIB, rel=0.05)
+        if event == "writers stop":
+            await asyncio.sleep(5)
+        elif event == "repair waits":
+            w.server.capacity([4 * MIB])
+        else:
+            await pause(w, event == "pause")
+            await w.collect()
+            await write_slowly(w, 4)
+        assert withheld_bytes() == 0
+        assert w.held() == ({5} if event == "periods end" else {1, 2, 3, 5, 9})
+        if event == "repair waits":
+            await write_slowly(w, 12)
+            assert w.server.capacity().copy_bytes == 0
