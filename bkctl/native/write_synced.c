@@ -5,11 +5,8 @@
 #ifdef __linux__ /* elsewhere fdatasync(2) does not guarantee durability */
 
 #include <errno.h>
-#include <fcntl.h>
 #include <time.h>
 #include <unistd.h>
-
-enum { PIECE_BYTES_MIN = 256 << 10, PAGE_BYTES = 4096 };
 
 int64_t monotonic_ns(void)
 {
@@ -18,28 +15,10 @@ int64_t monotonic_ns(void)
     return (int64_t)now.tv_sec * 1000000000 + now.tv_nsec;
 }
 
-/* Return how many parts to write at once. The last part, which is the commit record, never forms a piece alone. */
-static int next_piece(const struct iovec *parts, int count)
-{
-    int taken = 0;
-    for (size_t size = 0; taken < count && (size < PIECE_BYTES_MIN || taken == count - 1);)
-        size += parts[taken++].iov_len;
-    return taken;
-}
-
-/* A large group is written in pieces, so that the volume transfers each piece while the next one is copied.
- * Only the sync makes anything durable. It also reports the errors of these transfers, because they are not awaited. */
 int write_parts(int fd, struct iovec *parts, int count, off_t offset)
 {
-    off_t started = offset;
     while (count) {
-        off_t pages_end = offset / PAGE_BYTES * PAGE_BYTES; /* a partial page would be transferred twice */
-        if (pages_end > started) {
-            if (sync_file_range(fd, started, pages_end - started, SYNC_FILE_RANGE_WRITE) && (errno == EIO || errno == ENOSPC))
-                return errno;
-            started = pages_end;
-        }
-        ssize_t written = pwritev(fd, parts, next_piece(parts, count), offset);
+        ssize_t written = pwritev(fd, parts, count, offset);
         if (written < 0 && errno == EINTR)
             continue;
         if (written <= 0)

@@ -203,18 +203,6 @@ static int64_t wait_for(Volume *volume, int64_t due_ns) {
     return now_ns();
 }
 
-/* Queue a file's dirty bytes without waiting. The same thread's next sync waits for them. */
-static __thread int64_t started_until_ns;
-static void start_transfer(Volume *volume, long fd) {
-    int64_t inode = status_of(fd).stx_ino, bytes = volume ? atomic_exchange(&volume->dirty_bytes[inode % FILE_SLOTS], 0) : 0;
-    if (!bytes)
-        return;
-    if (!started_until_ns)
-        volume->head_inode = 0;
-    started_until_ns = submit(volume, now_ns(), inode, 0, bytes);
-    volume->synced_bytes += bytes;
-}
-
 static void charge_sync(Volume *volume, long fd) {
     if (!volume)
         return;
@@ -224,9 +212,7 @@ static void charge_sync(Volume *volume, long fd) {
     int64_t bytes = (dirty + PAGE_BYTES - 1) / PAGE_BYTES * PAGE_BYTES, at_ns = wait_for(volume, now_ns());
     if (!bytes)
         return;
-    if (!started_until_ns)
-        volume->head_inode = 0; /* even an append waits for the platter */
-    started_until_ns = 0;
+    volume->head_inode = 0; /* even an append waits for the platter */
     for (int64_t done = 0; done < bytes; done += SYNC_STEP_BYTES) { /* other requests can run between the steps */
         int64_t step = bytes - done < SYNC_STEP_BYTES ? bytes - done : SYNC_STEP_BYTES;
         at_ns = wait_for(volume, submit(volume, at_ns, file.stx_ino, done, step));
@@ -374,8 +360,7 @@ LINK(renameat, a, b, c, d) LINK(linkat, a, b, c, d)
 READ(read, -1, 0) READ(readv, -1, 0) BOTH(READ, pread, d, 0) BOTH(READ, preadv, d, 0)
 READ(preadv2, d, e) READ(preadv64v2, d, e) BOTH(PREFETCH, posix_fadvise) PREFETCH(readahead)
 WRITE(write, 0) WRITE(writev, 0) BOTH(WRITE, pwrite, 0) BOTH(WRITE, pwritev, 0) WRITE(pwritev2, e) WRITE(pwritev64v2, e)
-BOTH(FD, ftruncate) BOTH(FD, fallocate) BOTH(FD, posix_fallocate) FD(close) FD(flock)
-WRAP(sync_file_range, start_transfer(enter_file("sync_file_range", a), a); return 0, )
+BOTH(FD, ftruncate) BOTH(FD, fallocate) BOTH(FD, posix_fallocate) FD(close) FD(flock) FD(sync_file_range)
 SYNC(fsync) SYNC(fdatasync) POLL(epoll_wait) POLL(epoll_pwait)
 
 /* The C extension calls preadv2 by its number. */

@@ -146,7 +146,7 @@ class AddCoalescer:
             statistics.coalesced_adds += bookie.received_adds - adds_before
             if self._policy.should_continue(now_s, bookie.received_adds):
                 self._call_later(self._interval_s, self._end_interval)
-                if mixed_adds and bookie.recent_sync_ns < self._interval_s / 2 * 1e9:
+                if mixed_adds:
                     bookie.hold_appends()
             else:
                 self._stop()

@@ -138,6 +138,7 @@ class Journal:
         self._put: Callable[[_Queued], None] = self._queue.put
         self._settling = threading.RLock()
         self._unanswered: list[Token] = []  # found by `settle`, and waiting for the journal thread
+        self._settle_error: BaseException | None = None
         self._thread: threading.Thread | None = None
         self._file: JournalChannel | None = None
         self._group_bytes_max = min(settings.group_bytes_max, settings.size_bytes_max)
@@ -153,7 +154,6 @@ class Journal:
         self.free_bytes_min = 0
         self.ending = False  # roll the file after the next group, whatever its size
         self.appended = 0  # calls of `append`
-        self.recent_sync_ns = 0  # the mean duration of the syncs of about the last 20 ms
         self.waits_for_space = False
 
     @property
@@ -211,15 +211,17 @@ class Journal:
             return
         with self._settling:
             statistics, journal_id = self._statistics, self._mark[0]
-            before_ns = statistics.sync.sum_ns
-            groups, size_bytes, end = self._compiled.collect(
-                journal_id, statistics.write, statistics.sync, self._unanswered
-            )
+            try:
+                groups, size_bytes, end = self._compiled.collect(
+                    journal_id, statistics.write, statistics.sync, self._unanswered
+                )
+            except BaseException as error:  # placements or tokens are lost, so the journal must stop
+                self._settle_error = error
+                raise
             if groups:
                 self._mark = journal_id, end
                 statistics.size_bytes += size_bytes
                 statistics.groups += groups
-                self.recent_sync_ns = (statistics.sync.sum_ns - before_ns) // groups
 
     def start(self, now_ms: int, after_id: int = 0) -> None:
         """Open a new file and start the thread. The wall time `now_ms` names a directory's first file.
@@ -268,9 +270,8 @@ class Journal:
         self._put = self._withheld.append
 
     def release_appends(self) -> None:
-        self._put = self._queue.put
-        self._queue.put_all(self._withheld)
-        self._withheld.clear()
+        appends, self._withheld, self._put = self._withheld, [], self._queue.put
+        self._queue.put_all(appends)
 
     def end_file(self) -> None:
         """Roll the file after the queued appends. `ending` is True until then, or until the disk is full."""
@@ -341,6 +342,8 @@ class Journal:
             with self._settling:
                 self.settle()
                 tokens, self._unanswered = self._unanswered, []
+            if self._settle_error is not None:
+                raise self._settle_error
             if tokens or continues:
                 self._completed(tokens)
             file.drop_cached()
@@ -414,8 +417,7 @@ class Journal:
     def _synced(self, file: JournalChannel, started_ns: int) -> None:
         """Advance the mark after a sync that started at `started_ns`."""
         synced_ns = time.monotonic_ns()
-        self.recent_sync_ns = synced_ns - started_ns
-        self._statistics.sync.record(self.recent_sync_ns)
+        self._statistics.sync.record(synced_ns - started_ns)
         self._unsynced = False
         self._synced_s = synced_ns / 10**9
         self._mark = file.journal_id, file.position
@@ -505,4 +507,5 @@ class Journal:
                 settings, preallocate_bytes=min(settings.preallocate_bytes, self.file_bytes_max // 4)
             )
         self._file = JournalChannel(settings, self._fs, journal_id, previous_end=self._mark[1])
-        self._mark = journal_id, self._file.position
+        with self._settling:  # a running `settle` must not meet the new file's groups with the old id
+            self._mark = journal_id, self._file.position
