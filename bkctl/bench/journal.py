@@ -137,7 +137,7 @@ def _append(
     """Append until the load ends or an error occurs, and delete the files that are full."""
     body = os.urandom(load.entry_bytes)
     end_ns = None if load.seconds is None else began_ns + int(load.seconds * NS_PER_S)
-    number, next_shown_ns, file_id = 0, began_ns, journal.mark().journal_id
+    number, next_shown_ns = 0, began_ns
     while (load.entries is None or number < load.entries) and appends.error is None:
         if not appends.slots.acquire(timeout=_STALLED_S):
             appends.error = f"no sync finished within {_STALLED_S:.0f} s"
@@ -151,7 +151,5 @@ def _append(
         if now_ns >= next_shown_ns:
             next_shown_ns = now_ns + int(_SHOW_S * NS_PER_S)
             shown((now_ns - began_ns) / NS_PER_S, appends.latencies.count)
-        mark = journal.mark()
-        if mark.journal_id != file_id:
-            journal.delete_before(mark)
-            file_id = mark.journal_id
+        if journal.unreleased_files:
+            journal.delete_before(journal.mark())

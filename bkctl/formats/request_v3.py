@@ -192,7 +192,7 @@ class AddResponseEncoder:
 
 
 def encode_poll_response(txn_id: int, **fields: Any) -> bytes:
-    """Return the frame of a successful read with these fields, in a third of `encode_response`'s time."""
+    """Return the frame of a successful read with these fields, without needing the decoded request."""
     header = {"version": pb.VERSION_THREE, "operation": pb.READ_ENTRY, "txnId": txn_id}
     return encode(pb.Response(header=header, status=pb.EOK, readResponse={"status": pb.EOK, **fields}))
 

@@ -176,6 +176,24 @@ static Py_ssize_t store_run(Scope *scope, Read *read, LedgerState *ledger, Py_ss
     return stop;
 }
 
+/* Implement `Bookie.adds_overlap`. */
+static int adds_overlap(Scope *outer, PyObject *bookie)
+{
+    Scope scope[1];
+    scope->names = outer->names;
+    scope->count = 0;
+    long long unwritten = 0;
+    for (Py_ssize_t number = 0, count = 1; number < count; number++) {
+        PyObject *journals = GET(bookie, _journals), *journal = item_for(scope, journals, number);
+        PyObject *queue = GET(journal, _queue);
+        unwritten += NUMBER(journal, appended);
+        unwritten -= NUMBER(journal, _written_appends) + NUMBER(queue, committed);
+        count = PyErr_Occurred() ? 0 : PySequence_Size(journals);
+        release(scope);
+    }
+    return unwritten > 1;
+}
+
 /* Return the number of bytes that the credit has covered. */
 static Py_ssize_t take_on_credit(Scope *scope, Read *read)
 {
@@ -199,11 +217,9 @@ static Py_ssize_t take_on_credit(Scope *scope, Read *read)
         PyDict_SetItem(sizes, read->directory, left);
     if (taken < read->size_bytes)
         return taken;
-    PyObject *queue = GET(read->journal, _queue), *account = GET(read->peer, account);
-    long long unwritten = NUMBER(read->journal, appended);
-    unwritten -= NUMBER(read->journal, _written_appends) + NUMBER(queue, committed);
+    PyObject *account = GET(read->peer, account);
     ADD(credit, reads_left, -1);
-    ADD(credit, overlapping_reads, unwritten > 1);
+    ADD(credit, overlapping_reads, adds_overlap(scope, read->bookie));
     ADD(read->peer, until_adjusted_bytes, -taken);
     ADD(account, moved_bytes, taken);
     return taken;

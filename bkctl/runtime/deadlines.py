@@ -47,6 +47,11 @@ class Deadlines(Generic[_Item]):
             self._heap = [entry for entry in self._heap if entry[1] in self._items]
             heapify(self._heap)
 
+    def stop_if_idle(self) -> None:
+        """Stop the timer if it has no deadline left, so that it does not keep the owner of `expire` alive."""
+        if self._loop is not None and not self._items:
+            self._start_timer(self._loop)
+
     def _start_timer(self, loop: asyncio.AbstractEventLoop) -> None:
         if self._timer is not None:
             self._timer.cancel()

@@ -139,10 +139,12 @@ class _Twin:
     def receive(self, number, data):
         """Deliver bytes even to a paused connection, as a TLS stream may."""
         connection, credit = self.connections[number], self.bookie.backpressure.credit
-        reads_left = credit.reads_left
+        reads_left, overlaps = credit.reads_left, credit.overlapping_reads
         connection.get_buffer(-1)[: len(data)] = data
         connection.buffer_updated(len(data))
-        self.counts["reads on credit"] += reads_left - credit.reads_left
+        if credit.reads_left < reads_left:
+            self.counts["reads on credit"] += 1
+            assert credit.overlapping_reads - overlaps == self.bookie.adds_overlap
 
     def state(self):
         bookie, seen = self.bookie, self.seen.copy()

@@ -80,6 +80,7 @@ class LongPolls:
         for poll in list(self._polls.get(peer, ())):
             poll.advanced = False  # so that a wake-up that is already under way ignores it
             self._end(poll)
+        self.deadlines.stop_if_idle()
         self._woken.pop(peer, None)
         self._ready_peers.pop(peer, None)
 

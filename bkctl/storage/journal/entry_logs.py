@@ -98,7 +98,7 @@ class JournalLogs:
         return {each.log_id: each.ledger_bytes.copy() for each in self._logs.values()}
 
     def note_meta_record(self, journal_id: int, offset: int) -> None:
-        """Record the position of a non-entry record. Called on the journal thread."""
+        """Record the position of a non-entry record. The journal calls this, on any thread."""
         self._meta_records.setdefault(journal_id, []).append(offset)
 
     def after_meta_record(self, size_bytes: int, placed: PlacementCallback | None) -> PlacementCallback:
@@ -204,7 +204,7 @@ class JournalLogs:
 
         Raises OSError, in which case the next call continues the work.
         """
-        # list() takes a snapshot, as the journal thread adds keys.
+        # list() takes a snapshot, as other threads add keys.
         known = {*self._ends, *list(self._meta_records)}
         for journal_id in sorted(journal_id for journal_id in known if journal_id < mark.journal_id):
             journal_log = self._logs.get(journal_id)

@@ -7,7 +7,7 @@ from bkctl.runtime.histogram import Histogram
 
 @dataclass(slots=True)
 class JournalStatistics:
-    """The counters of one journal, updated only by its thread. `groups` counts group commits."""
+    """The counters of one journal, which `Journal.settle` updates. `groups` counts group commits."""
 
     write: Histogram = field(default_factory=Histogram)
     sync: Histogram = field(default_factory=Histogram)

@@ -8,6 +8,7 @@ import struct
 from contextlib import contextmanager, suppress
 from types import SimpleNamespace
 from typing import ClassVar
+from unittest.mock import MagicMock
 
 import pytest
 import uvloop
@@ -18,8 +19,8 @@ from bkctl.server.journal_callbacks import outbox_for
 from bkctl.storage.fs import NativeFs
 from bkctl.storage.journal.settings import JournalSettings
 from bkctl.storage.journal.writer import Journal
+from tests.support.journal_devices import Device, record
 from tests.support.polling import eventually, eventually_async
-from tests.unit.storage.journal.test_group_commit import Device, record
 
 pytestmark = pytest.mark.skipif(extension.Outbox is None, reason="needs the C extension, on Linux")
 
@@ -129,6 +130,27 @@ def test_whoever_has_a_response_sees_its_append_in_every_counter(tmp_path):
             assert journal.statistics.groups == number
             assert journal.mark() > places[-1]
     assert not left
+
+
+def test_an_error_while_another_thread_settles_stops_the_journal(tmp_path):
+    with paired() as [peer], journal_in(tmp_path, list) as (journal, failures):
+        with journal._settling:  # so that the journal thread cannot be first
+            journal.append([record(0)], (peer, b"ok", 0, 1), placed=lambda *_: 1 / 0)
+            assert received(peer.client, 2) == b"ok"
+            with pytest.raises(ZeroDivisionError):
+                journal.mark()
+        eventually(lambda: failures, "the failure")
+
+
+def test_a_new_file_begins_only_between_two_settlements(tmp_path):
+    """Otherwise, the groups of the new file could be placed in the old one."""
+    journal = Journal(JournalSettings(tmp_path), NativeFs(), completed=list, failed=list)
+    journal._settling, marks = MagicMock(), []
+    journal._settling.__enter__.side_effect = lambda: marks.append(journal._mark[0])
+    journal._settling.__exit__.side_effect = lambda *_: marks.append(journal._mark[0])
+    journal._open_file(7)
+    journal._file.close()
+    assert marks == [0, 7]
 
 
 def test_no_response_follows_a_failed_sync(tmp_path):

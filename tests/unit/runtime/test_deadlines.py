@@ -2,6 +2,7 @@
 
 import asyncio
 import random
+import weakref
 from unittest.mock import patch
 
 import pytest
@@ -34,3 +35,8 @@ async def test_cancelled_deadlines_need_neither_timers_nor_memory():
             deadlines.cancel(deadlines.add(5, item))
     assert call_at.call_count == 1
     assert len(deadlines._heap) < 100
+    reference = weakref.ref(deadlines)
+    call_at.reset_mock()
+    deadlines.stop_if_idle()
+    del deadlines
+    assert reference() is None

@@ -9,7 +9,7 @@ from bkctl import native
 from bkctl.formats import request_v3 as v3
 from bkctl.formats.index import ID_MAX, entry_key
 from bkctl.formats.pb import wire_pb2 as pb
-from bkctl.wire.plain_v3 import begins_read, plain_add
+from bkctl.wire.plain_v3 import begins_read, plain_add, plain_poll
 
 
 def request(txn_id: int, ledger_id: int, entry_id: int, **more: object) -> pb.Request:
@@ -68,3 +68,25 @@ def test_whatever_is_plain_protobuf_reads_in_the_same_way(loops: Any) -> None:
             assert (found.master_key, bytes(frame[found.entry :])) == (added.masterKey, added.body)
         plain[number % 2] += found is not None
     assert min(plain) > 1000
+
+
+def test_a_plain_poll_means_what_protobuf_says_even_after_damage() -> None:
+    draw, plain, piggyback = random.Random(1), 0, pb.ReadRequest.ENTRY_PIGGYBACK
+    numbers = (0, 127, 128, 1 << 40, ID_MAX)
+    for _ in range(3000):
+        asked = {
+            "previousLAC": draw.choice((-1, *numbers)),
+            "timeOut": draw.choice(numbers),
+            "flag": piggyback,
+        }
+        body = bytearray(request(draw.choice(numbers), draw.choice(numbers), -1, **asked).SerializeToString())
+        assert plain_poll(bytes(body)) is not None
+        for _ in range(draw.randrange(3)):
+            body[draw.randrange(len(body))] = draw.choice((0, 1, 2, 3, 8, 16, 0x7F, 0x80, 0xFF))
+        if found := plain_poll(bytes(body)):
+            decoded = v3.decode_request(bytes(body))
+            read = decoded.readRequest
+            assert found == (decoded.header.txnId, read.ledgerId, read.previousLAC, read.timeOut, True, body)
+            assert (read.entryId, read.flag) == (-1, piggyback)
+            plain += 1
+    assert plain > 1000

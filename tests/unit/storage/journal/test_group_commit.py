@@ -16,16 +16,12 @@ from bkctl.storage.fs import Fs, NativeFs, OsFs
 from bkctl.storage.journal.files import journal_ids, replay
 from bkctl.storage.journal.settings import JournalSettings
 from bkctl.storage.journal.writer import Journal
+from tests.support.journal_devices import Device, record
 
 pytestmark = pytest.mark.skipif(
     not hasattr(native.compiled, "GroupQueue"), reason="bkctl/native is not compiled for Linux"
 )
 WAIT_S = 60
-
-
-def record(entry_id: int, size: int = 100) -> bytes:
-    body = b"".join(number.to_bytes(8) for number in (7, entry_id, 0, 0)) + bytes([entry_id % 256]) * size
-    return len(body).to_bytes(4) + body
 
 
 class Told:
@@ -105,22 +101,6 @@ def test_appends_that_arrive_during_a_write_share_the_next_group_commit(tmp_path
         assert journal.statistics.groups < 3000
     found = [r for batch in replay(tmp_path, OsFs(), ZERO_MARK) for r in batch]
     assert [r.entry_id for r in found] == list(range(3000))
-
-
-class Device(NativeFs):
-    """The journal's files are this device. Only its groups are written there."""
-
-    def __init__(self, name: str) -> None:
-        self.name = name
-        self.fd = -1
-
-    def open(self, path: Path, flags: int) -> int:
-        self.fd = super().open(Path(self.name), os.O_RDWR)
-        return self.fd
-
-    def write(self, fd: int, data: Any, offset: int) -> None: ...
-
-    def fsync(self, fd: int) -> None: ...
 
 
 def test_nothing_completes_after_a_sync_that_fails(tmp_path: Path) -> None:
