@@ -333,7 +333,7 @@ static int commit(GroupQueue *queue, Target *target, const Group *group)
     group->last->sync_ns = group->synced_ns - group->written_ns;
     int is_busy = !is_empty(queue);
 
-    /* Whoever has seen a response finds its item in the totals, and in the next `collect`. */
+    /* Once a response is sent, its item is in the totals, and in the next `collect`. */
     pthread_mutex_lock(&queue->committed_lock);
     *(queue->first_committed ? &queue->last_committed->next : &queue->first_committed) = first;
     queue->last_committed = group->last;

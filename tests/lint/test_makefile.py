@@ -16,7 +16,7 @@ RULES = {rule[1]: rule[0] for rule in re.finditer(r"(?m)^([a-z][a-z0-9-]*):.*\n(
 # The targets of tools/make/suites.mk that `make test-all` omits, because they add no test to it.
 NOT_SUITES = {
     "core", "coverage", "coverage-missing", "default-tier", "lowest-short", "oxia-executable", "test-all",
-    "test-selection",
+    "test-races", "test-selection",
 }  # fmt: skip
 # The directories without a target of their own, each with a module that uses it.
 USED_BY = {

@@ -59,7 +59,7 @@ class _Journal(Journal):
 
 
 class _Transport:
-    """Also stands in for the coalescer, and reports what the connection does to either."""
+    """Records what a connection does to its transport and to the coalescer, for which it also stands in."""
 
     def __init__(self, bookie, seen):
         self._bookie, self._seen = bookie, seen
@@ -87,6 +87,29 @@ def _load_lost(directory, wanted, _bytes_max):
     ]
 
 
+class _Recoveries(RecoveryCheck):
+    """Appends the completion of each check to `checks`. It takes the check's error, or None."""
+
+    def __init__(self, checks):
+        successions = SimpleNamespace(admit=lambda _request, _id, error, then: then(error))
+        super().__init__(None, successions, None, lambda *_: None)
+        self._lookup = SimpleNamespace(request=lambda _id, on_found, _on_overdue: checks.append(on_found))
+
+
+class _Reads(ReadProcessor):
+    """Counts the reads that take the shortcut. Without `counts`, none does."""
+
+    def __init__(self, bookie, recoveries, counts):
+        super().__init__(bookie, recoveries=recoveries)
+        self._counts = counts
+
+    def _continues_recovery(self, *asked):
+        if self._counts is None or not super()._continues_recovery(*asked):
+            return False
+        self._counts["short recovery reads"] += 1
+        return True
+
+
 class _Twin:
     """One of the two bookies. `form` is "general", "python" or "compiled"."""
 
@@ -111,22 +134,13 @@ class _Twin:
             request_checkpoint=partial(self.seen.append, "checkpoint"),
             **WITHOUT_HISTORY | {"history": history, "on_new_ledger": lambda _id: _IDENTITY},
         )
-        successions = SimpleNamespace(admit=lambda _request, _id, error, then: then(error))
-        recoveries = RecoveryCheck(None, successions, None, lambda *_: None)
-        recoveries._lookup = SimpleNamespace(request=lambda _id, on_found, _: self.checks.append(on_found))
-        reads = ReadProcessor(bookie, recoveries=recoveries)
-        reads._continues_recovery = partial(self._continues_recovery, form, reads)
+        reads = _Reads(bookie, _Recoveries(self.checks), None if form == "general" else self.counts)
         if form == "general":
             bookie.backpressure.grant_credit = lambda: None
         v3_requests = RequestProcessorV3(bookie, reads, None, BookieIdentity("bookie"))
         self._requests = RequestProcessor(bookie, reads, v3_requests, batch_read_bytes_max=1 << 20)
         self._limits, self._memory = ConnectionLimits(plan.frame_bytes_max), plan.memory
         self.connections = [self.connect() for _ in range(_CONNECTIONS)]
-
-    def _continues_recovery(self, form, reads, *asked):
-        is_short = form != "general" and ReadProcessor._continues_recovery(reads, *asked)
-        self.counts["short recovery reads"] += is_short
-        return is_short
 
     def connect(self):
         transport = _Transport(self.bookie, self.seen)

@@ -78,7 +78,7 @@ class LongPolls:
     def forget(self, peer: ReadPeer) -> None:
         """Cancel the polls of a peer that has disconnected."""
         for poll in list(self._polls.get(peer, ())):
-            poll.advanced = False  # so that a wake-up that is already under way ignores it
+            poll.advanced = False  # so that a wake-up that is already in progress ignores it
             self._end(poll)
         self.deadlines.stop_if_idle()
         self._woken.pop(peer, None)

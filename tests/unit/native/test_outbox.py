@@ -8,7 +8,6 @@ import struct
 from contextlib import contextmanager, suppress
 from types import SimpleNamespace
 from typing import ClassVar
-from unittest.mock import MagicMock
 
 import pytest
 import uvloop
@@ -118,7 +117,7 @@ def has_data(sock):
         return False
 
 
-def test_whoever_has_a_response_sees_its_append_in_every_counter(tmp_path):
+def test_an_append_is_in_every_counter_once_its_response_has_arrived(tmp_path):
     left, places, latency = [], [], Histogram()
     with paired() as [peer], journal_in(tmp_path, left.extend) as (journal, _):
         peer.outbox = extension.Outbox(peer.ours.fileno(), int, latency)
@@ -144,13 +143,22 @@ def test_an_error_while_another_thread_settles_stops_the_journal(tmp_path):
 
 def test_a_new_file_begins_only_between_two_settlements(tmp_path):
     """Otherwise, the groups of the new file could be placed in the old one."""
-    journal = Journal(JournalSettings(tmp_path), NativeFs(), completed=list, failed=list)
-    journal._settling, marks = MagicMock(), []
-    journal._settling.__enter__.side_effect = lambda: marks.append(journal._mark[0])
-    journal._settling.__exit__.side_effect = lambda *_: marks.append(journal._mark[0])
-    journal._open_file(7)
-    journal._file.close()
-    assert marks == [0, 7]
+
+    class Watched(Journal):
+        def __init__(self):
+            super().__init__(JournalSettings(tmp_path), NativeFs(), completed=list, failed=list)
+            self._settling = self
+
+        def __enter__(self):
+            ids.append(self._mark[0])
+
+        def __exit__(self, *_):
+            ids.append(self._mark[0])
+
+    ids, journal = [], Watched()
+    journal.start(6)
+    journal.stop()
+    assert ids[:2] == [0, 7]
 
 
 def test_no_response_follows_a_failed_sync(tmp_path):
