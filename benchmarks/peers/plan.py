@@ -18,7 +18,7 @@ class Durations:
     read_s: float = 4.0
     lead_s: float = 1.0  # unmeasured adds to the same ledgers, because a first add costs more
     round_s: float = 10.0  # one round of the warm-up, which all workloads share
-    rounds_max: int = 15  # the warm-up ends earlier once the JIT compilers are idle
+    rounds_max: int = 3  # the JVMs stay up, so the first run warms them further
     read_entries: int = 200_000
     ledgers_max: int = 500
 
