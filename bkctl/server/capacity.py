@@ -9,7 +9,7 @@ clients, unless readOnlyModeOnAnyDiskFullEnabled is false. Copies leave bkctl.cl
 to the clients. The programs that copy keep to that limit. The bookie cannot enforce it, because the recovery
 of a ledger sends the same requests.
 
-While deleted ledgers are in their grace period, copies also leave what writers need until these periods end,
+While deleted ledgers are in their grace period, copies also leave what writers need until the next one ends,
 because a shortage would end them early. Only a repair that has no other target may count on that space.
 
 Source: none. Upstream reports only the total and the free bytes.

@@ -314,9 +314,16 @@ class BookieServer:
         if self.scrubber is not None:
             self.scrubber.reconfigure(settings)
 
-    def capacity(self, awaited_bytes: Sequence[int] = ()) -> Capacity:
-        """Return what the bookie still accepts, and free what repairs wait to send to each pool."""
+    def capacity(self, awaited_bytes: Sequence[int] | None = None) -> Capacity:
+        """Return what the bookie still accepts.
+
+        A client's request has `awaited_bytes`. Unless that is empty, it is what repairs wait to send to each
+        pool, which the bookie then frees.
+        """
         capacity = self.disk_checks.capacity()
+        if awaited_bytes is None:
+            return capacity
+        self.collector.expect_copies()
         if len(awaited_bytes) == len(capacity.pool_copy_bytes):
             self.collector.free_for_repairs([awaited_bytes[pool] for pool in capacity.directory_pools])
         return capacity

@@ -45,6 +45,7 @@ _COLLECTION_S = 120.0  # how long a copy waits for garbage collection to free th
 _NO_COLLECTION_S = 600.0  # how long the bookie's garbage is then disregarded
 _POLL_S = 0.1
 
+GRACE_REMEDY = "try again when the grace period of deleted ledgers has ended"
 SPACE_REMEDY = (
     "add a bookie or free some space (see 'bkctl cluster df'); to use the space that is kept for clients,"
     " lower bkctl.clientReserveRatio and run 'bkctl bookie config reload'; 'bkctl bookie recover"
@@ -93,7 +94,7 @@ class NoSpaceError(NotEnoughBookiesError):
         self.is_contended = best.is_contended
         remedy = "other copies have claimed the rest" if best.is_contended else SPACE_REMEDY
         if not best.is_contended and any(each.has_deletions for each in ranked):
-            remedy = f"try again when the grace period of deleted ledgers has ended, or {remedy}"
+            remedy = f"{GRACE_REMEDY}, or {remedy}"
         super().__init__(
             f"a copy needs {format_bytes(with_margin(best.size_bytes))}, but its best target,"
             f" {best.bookie_id}, has {format_bytes(best.available_bytes)} left for copies; {remedy}"

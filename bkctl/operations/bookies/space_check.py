@@ -6,7 +6,7 @@ from contextlib import aclosing, suppress
 from dataclasses import dataclass, field
 
 from bkctl.autorecovery.auditor.bookie_check import ledger_bookies
-from bkctl.autorecovery.worker.space_budget import SPACE_REMEDY, read_capacity
+from bkctl.autorecovery.worker.space_budget import GRACE_REMEDY, SPACE_REMEDY, read_capacity
 from bkctl.client.bookkeeper import BookKeeper
 from bkctl.errors import BkctlError
 from bkctl.formats.disk_parts import Capacity
@@ -125,10 +125,13 @@ class SpaceCheck:
         needed = format_bytes(self.needed_bytes)
         if self.repair_bytes:
             needed += f" after up to {format_bytes(self.repair_bytes)} for the repairs of lost bookies"
+        remedy = SPACE_REMEDY
+        if any(room and room.pool_repair_bytes for room in self.fit.room.values()):
+            remedy = f"{GRACE_REMEDY}, or {remedy}"
         return (
             f"the replicas need {needed}, and no bookie that may take them has space"
             f" for {count_of(self.waiting_ledgers, 'ledger')} ({format_bytes(self.fit.missing_bytes)});"
-            f" {SPACE_REMEDY}"
+            f" {remedy}"
         )
 
 

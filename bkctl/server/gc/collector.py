@@ -67,6 +67,7 @@ _RETRY_S = 5.0  # first retry delay after a metadata store failure or a full dis
 _SLOW_SEARCH_S = 1.0
 _COPIES_POLL_S = 60.0  # at least, because collections can follow each other within a second
 _OFFERED_BYTES = 256 << 20  # what copies may add after a report of the space, before they read the next one
+_OFFER_INTERVAL_S = 10.0  # between the reports that count, because `top` reads the space every second
 _LEDGERS = "ledgers"  # the subject of the errors that concern no single directory
 
 
@@ -138,6 +139,7 @@ class GarbageCollector:
         self._search_duration = JobDuration()
         self._added_bytes = self._copied_bytes = 0  # at the last search
         self._offered_bytes = 0  # since then
+        self._next_offer_s = -math.inf
         self._has_deletions = False  # in the last search
         self._last_deletion_s = -math.inf
         self._retry_at_s, self._retries = math.inf, Backoff(_RETRY_S, self.policy.interval_s)
@@ -210,13 +212,14 @@ class GarbageCollector:
         self._grace.check_disks(awaited_bytes)
         self._reclaimable = None
 
-    def reclaimable(self) -> Sequence[Reclaimable]:
-        """Return the garbage that each directory frees by itself. It is summed once for each disk check.
+    def expect_copies(self) -> None:
+        """Note that a client has read the space for copies, which can make a search for deletions due."""
+        if now_s() >= self._next_offer_s:
+            self._offered_bytes, self._next_offer_s = _OFFERED_BYTES, now_s() + _OFFER_INTERVAL_S
+        self._changed.set()  # for the copies since its previous request
 
-        Copies may follow the report that includes it, so this can make a search for deleted ledgers due.
-        """
-        self._offered_bytes = _OFFERED_BYTES
-        self._changed.set()
+    def reclaimable(self) -> Sequence[Reclaimable]:
+        """Return the garbage that each directory frees by itself. It is summed once for each disk check."""
         if self._reclaimable is None:
             known = ((worker.state, worker.sweeper.survey) for worker in self._workers)
             self._reclaimable = [

@@ -129,12 +129,14 @@ class GraceKeeper:
             self._reliefs.start()
 
     def writer_bytes(self, disk: Disk) -> int:
-        """Return what copies must leave to the writers of each directory, so that no period ends early.
+        """Return what copies must leave to the writers of each directory until the next period ends.
 
-        A repair that has no other target outranks the periods, and during a pause none of them can end.
+        Later periods do not count, because under steady retention there always are some, and the earlier ones
+        return their space meanwhile. A repair that has no other target outranks the periods, and during a
+        pause none of them can end.
         """
-        left_s = self._deleted.last_end_s(self._shared.policy.grace_s) - now_s()
-        if left_s <= 0 or now_s() < self._repair_until_s or self._shared.garbage.is_paused:
+        left_s = max(0, self._deleted.next_end_s(self._shared.policy.grace_s) - now_s())
+        if left_s == math.inf or now_s() < self._repair_until_s or self._shared.garbage.is_paused:
             return 0
         return self.required_bytes(disk, left_s) // disk.ledger_directories
 

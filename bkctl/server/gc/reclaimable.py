@@ -17,7 +17,7 @@ class Reclaimable(NamedTuple):
     """The garbage that returns for clients, and for copies, which stop at a lower pressure.
 
     `repair_bytes` is `copy_bytes` together with what the ledgers in their grace period would free.
-    `writer_bytes` is what writers need until these periods end by themselves.
+    `writer_bytes` is what writers need until the next of these periods ends by itself.
     """
 
     client_bytes: int = 0

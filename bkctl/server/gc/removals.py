@@ -118,10 +118,6 @@ class GracePeriods:
         began_s = self._began_s if among is None else self._began_s[self._among(among)]
         return float(began_s.min(initial=math.inf)) + period_s
 
-    def last_end_s(self, period_s: float) -> float:
-        """Return when the last period ends, or minus infinity if there is none."""
-        return float(self._began_s.max(initial=-math.inf, where=self._began_s != _CANCELLED)) + period_s
-
     def oldest_first(self) -> LedgerIds:
         """Return the ledgers in the order in which their periods began, and then by id."""
         return self._ledger_ids[self._began_s.argsort(kind="stable")[: len(self)]]

@@ -245,7 +245,9 @@ async def test_deleted_ledgers_yield_only_to_a_repair_without_another_target(clu
             await lose_bookie(cluster, client, B1)
         await set_deletions_paused(client.metadata.tree, client.metadata.root, case == "paused")
         fits = case in ("lost", "other target")
-        assert ("the replicas need" not in ((await admin.plan_decommission(B1)).refusal or "")) == fits
+        refusal = (await admin.plan_decommission(B1)).refusal or ""
+        assert ("the replicas need" not in refusal) == fits
+        assert "grace period" in refusal or case != "running"
         errors = (await admin.recover_bookies(await admin.plan_recovery(B1))).errors
     assert (ledger_id not in errors, spare.deleted_bytes) == (fits, 0 if case == "lost" else SIZE)
     assert ("grace period" in str(errors.get(ledger_id))) == (case == "running")

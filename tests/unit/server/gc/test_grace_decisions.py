@@ -56,7 +56,6 @@ def test_a_period_ends_exactly_after_the_running_time_of_its_own_deletion(steps)
         assert periods.expired(GRACE_PERIOD_S, now_s).tolist() == [key[0] for key in expired]
         assert periods.oldest_first().tolist() == [key[0] for key in sorted(ages, key=ages.get, reverse=True)]
         assert periods.next_end_s(0) == now_s - max(ages.values(), default=-math.inf)
-        assert periods.last_end_s(0) == now_s - min(ages.values(), default=math.inf)
 
 
 @given(

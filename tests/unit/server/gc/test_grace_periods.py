@@ -225,7 +225,10 @@ async def test_a_move_leaves_what_writers_need_until_the_periods_end(tmp_path, m
         await w.server.collector.collect()
         await delete(w, 1)
         if noticed_after == "report":
-            w.server.capacity()
+            w.server.capacity()  # as for the metrics, which no copy follows
+            await asyncio.sleep(0.5)
+            assert w.server.collector.status().grace_ledgers == 0
+            w.server.capacity(())
             await asyncio.sleep(0.5)
             assert w.server.collector.status().grace_ledgers == 1
         else:  # as on a disk that is too large for the copies after a single report to matter
@@ -233,7 +236,7 @@ async def test_a_move_leaves_what_writers_need_until_the_periods_end(tmp_path, m
         await w.create(described([ME]), 4)
         wire, entry_id = await Wire.to(w.server), 0
         writer = asyncio.create_task(write_slowly(w, 170))
-        while w.server.capacity().copy_bytes >= ENTRY_BYTES:
+        while w.server.capacity(()).copy_bytes >= ENTRY_BYTES:
             assert (await wire.ask(v2.AddRequest(v2.RECOVERY_ADD, KEY, entry_of(4, entry_id)))).rc == 0
             await asyncio.sleep(0.01)
             entry_id += 1
@@ -269,3 +272,19 @@ async def test_the_space_for_writers_is_withheld_only_while_that_protects_a_peri
         if event == "repair waits":
             await write_slowly(w, 12)
             assert w.server.capacity().copy_bytes == 0
+
+
+@pytest.mark.slow
+async def test_steady_retention_leaves_space_for_moves(tmp_path, monkeypatch):
+    """Some period has always just begun, but the next one ends within 20 s."""
+    monkeypatch.setattr(policy, "GRACE_PERIOD_S", 300)
+    async with bookie_on_small_disks(tmp_path) as w:
+        for ledger_id in range(10, 28):
+            await write(w, 1, ledger_id)
+            await delete(w, ledger_id)
+            await w.server.collector.collect()
+            await write_slowly(w, 20)
+        capacity = w.server.capacity()
+        withheld_bytes = capacity.usable_bytes - capacity.copy_bytes
+        assert w.server.collector.status().grace_ledgers > 10
+        assert withheld_bytes < (20 + 3 * shortage.HORIZON_S) * (36 << 10)
