@@ -104,6 +104,7 @@ async def test_writers_that_wait_for_a_hung_journal_are_visible(tmp_path):
         wire = await Wire.to(server)
         assert (await wire.ask(add(7, 0))).rc == 0
         server.bookie.backpressure.queued_bytes_max = 1
+        server.bookie.backpressure.revoke_credit()  # which was granted under the earlier limit
         with blocked(server.journals[0], "_write"):
             wire.send(add(7, 1).encode())
             await eventually_async(lambda: value(server, "bookkeeper_server_ADD_ENTRY_BLOCKED") == 1)
