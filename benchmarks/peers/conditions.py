@@ -45,7 +45,8 @@ def conditions(rows: Sequence[Row]) -> str:
         f"`{' '.join(TOOL_MEMORY)}`, G1 as `bin/common.sh` sets it; the Java client has `throttle=0`"
     )
     lines.append(
-        "- bookies use their defaults, except for `journalMaxBackups=0` (disk space) and the Java HTTP server"
+        "- bookies use their defaults, except for `journalMaxBackups=0` (disk space) and the Java HTTP"
+        " server; bkctl's have the `journalMaxGroupWaitMSec` of java-recommended"
     )
     return "\n".join([*lines, ""])
 
