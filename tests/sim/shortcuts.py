@@ -68,6 +68,9 @@ class _Transport:
     def write(self, data):
         self._seen += [bytes(data[start:end]) for start, end in frames_in(data)]
 
+    def writelines(self, pieces):
+        self.write(b"".join(pieces))
+
     def on_received(self, peer, adds):
         if self._bookie.statistics.coalescing and adds:
             self._seen.append("the coalescer learns of adds")
@@ -318,5 +321,6 @@ async def _compare(seed, form):
 
 def run_seed(seed, form="python"):
     """Return how often the shortcuts were taken. Raises ViolationError."""
-    with patch("time.time", lambda: 1.0):  # for the timestamps in responses to long polls
+    # Responses to long polls have timestamps, and the device's scheduler paces reads by their duration.
+    with patch("time.time", lambda: 1.0), patch("time.monotonic", lambda: 1.0):
         return run_instantly(_compare(seed, form))
