@@ -12,11 +12,10 @@ from contextlib import aclosing, suppress
 from functools import partial
 from itertools import groupby
 from types import TracebackType
-from typing import Any, NamedTuple, Self, cast
+from typing import TYPE_CHECKING, Any, NamedTuple, Self, cast
 
 from bkctl.client.arguments import INT, NON_NEGATIVE_INT, WAIT, whole_limit
 from bkctl.client.ensemble.bookie_watcher import BookieWatcher
-from bkctl.client.read.dispatcher import ReadDispatcher
 from bkctl.client.read.long_poll import LongPoll
 from bkctl.client.read.ranges import RangeReader
 from bkctl.client.read.read_ahead import ReadAhead
@@ -61,6 +60,9 @@ from bkctl.types import (
     LedgerMetadata,
     Versioned,
 )
+
+if TYPE_CHECKING:
+    from bkctl.client.read.dispatcher import ReadDispatcher
 
 FIRST_ENTRY_ID = EntryId(0)
 FIRST_BATCH_ENTRIES = 16  # `read` requests this many at once until the size of the entries is known
@@ -259,6 +261,8 @@ class LedgerReader:
         first, last = _checked_range(first, last)
         if first == last and not self._stopped:
             if self._dispatcher is None:
+                from bkctl.client.read.dispatcher import ReadDispatcher  # commands read only ranges
+
                 inner = twin(self)
                 when_dropped(self, inner._stop)
                 self._dispatcher = ReadDispatcher(

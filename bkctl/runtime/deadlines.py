@@ -47,6 +47,11 @@ class Deadlines(Generic[_Item]):
             self._heap = [entry for entry in self._heap if entry[1] in self._items]
             heapify(self._heap)
 
+    def clear(self) -> None:
+        """Cancel all deadlines, and stop the timer."""
+        self._items.clear()
+        self.stop_if_idle()
+
     def stop_if_idle(self) -> None:
         """Stop the timer if it has no deadline left, so that it does not keep the owner of `expire` alive."""
         if self._loop is not None and not self._items:

@@ -5,6 +5,7 @@ This is more hostile than TCP, which preserves order. These channels replace the
 """
 
 import asyncio
+import operator
 from collections.abc import Callable, Sequence
 from functools import partial
 from itertools import islice
@@ -17,6 +18,7 @@ from bkctl.formats.availability import Availability
 from bkctl.formats.disk_parts import Capacity, estimate_capacity
 from bkctl.formats.entry_batch import CONSECUTIVE, EntryBatch
 from bkctl.formats.request_v2 import pack_records
+from bkctl.runtime.deadlines import Deadlines
 from bkctl.server.requests.reads import LAST_ENTRY
 from bkctl.types import BookieId
 from bkctl.wire.events import Contents, LongPollResponse
@@ -243,6 +245,7 @@ class ObjectPool:
         self._carrier = carrier
         self._program = program
         self.channels: dict[tuple[BookieId, bool, bool], ObjectChannel] = {}
+        self.deadlines = Deadlines(operator.call)
 
     def channel(
         self, bookie_id: BookieId, *, recovery: bool = False, replication: bool = False
@@ -254,7 +257,7 @@ class ObjectPool:
         return channel
 
     async def close(self) -> None:
-        """Do nothing, because there are no resources to release."""
+        self.deadlines.clear()
 
 
 async def _learn_nothing(_bookie_ids: object) -> None:

@@ -57,6 +57,7 @@ class BatchReader:
                 end = len(found) + max(SINGLE_READS_MIN, self._limit - self._in_flight)
                 found += await self._read_singly(channel, ledger_id, entry_ids[len(found) : end])
         except BookKeeperError as failure:
+            failure.__traceback__ = None  # its frames would keep those of all callers in a reference cycle
             self._limit = SINGLE_READS_MIN
             return found + [failure] * (len(entry_ids) - len(found)), failure
         return found, None

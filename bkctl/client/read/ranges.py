@@ -1,5 +1,8 @@
 """The general read path, which reads entries of one segment; the asyncio driver of `quorum.reads`.
 
+A read that one bookie serves promptly runs in its caller's task, and shares its timer with the other reads of
+the client. Only further requests get tasks and timers of their own.
+
 `dispatcher` provides faster paths for single entries. They fall back to this one if a valid response does not
 arrive promptly.
 """
@@ -10,11 +13,12 @@ from collections import defaultdict
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Any
+from typing import Any, cast
 
 from bkctl.client.ensemble.bookie_watcher import BookieWatcher
 from bkctl.client.read.batch_reads import BatchReader
 from bkctl.client.settings import ClientSettings
+from bkctl.client.transport.channel import BookieChannel
 from bkctl.client.transport.pool import BookiePool
 from bkctl.errors import BookKeeperError, ClientClosedError
 from bkctl.formats.entry import Digester
@@ -22,6 +26,7 @@ from bkctl.quorum.reads import Groups, SegmentRead, replica_orders
 from bkctl.quorum.schedule import RoundRobinSchedule
 from bkctl.runtime import running_time
 from bkctl.runtime.backoff import Backoff
+from bkctl.runtime.interruptible import Interruptible
 from bkctl.runtime.tasks import cancel
 from bkctl.types import BookieId, BookieIndex, EntryId, LedgerId
 
@@ -105,19 +110,44 @@ class RangeReader:
         channel = self.pool.channel(ensemble[index])
         if channel.supports_batch_reads:
             self._count += 1
-            is_delayed = partial(self.is_delayed, ensemble[index], asyncio.get_running_loop().time())
-            try:
-                async with running_time.timeout(self.slow_s, extend=is_delayed):
-                    bodies = await channel.batch_read(
-                        self.ledger_id, entry_ids[0], len(entry_ids), self.settings.read_batch_bytes
-                    )
-            except (BookKeeperError, TimeoutError):  # the general path tries the next replica first
-                pass
-            else:
+            bodies = await self._request_prefix(ensemble[index], channel, entry_ids)
+            if bodies is not None:
                 if len(bodies) > len(entry_ids):
                     bodies = bodies[: len(entry_ids)]
                 return await self.resume(ensemble, entry_ids[: len(bodies)], index, bodies)
-        return await self.read(ensemble, entry_ids[:1])
+        return await self.read(ensemble, entry_ids[:1])  # this tries the next replica first
+
+    async def _request_prefix(
+        self, bookie_id: BookieId, channel: BookieChannel, entry_ids: Sequence[EntryId]
+    ) -> Sequence[bytes] | None:
+        """Return the response to one batch read, or None if the bookie fails or is slow.
+
+        The timeout excludes stalls of this process. It gets a timer of its own only after its first step.
+        """
+        clock = asyncio.get_running_loop().time
+        sent_s, block = clock(), Interruptible()
+        timer: running_time.Timer | None = None
+
+        def start_timer() -> None:
+            nonlocal timer
+            elapsed_s = clock() - sent_s
+            left_s = self.slow_s - elapsed_s + running_time.stalled_seconds(elapsed_s, self.recheck_s)
+            is_delayed = partial(self.is_delayed, bookie_id, sent_s)
+            timer = running_time.Timer(left_s, block.interrupt, self.recheck_s, extend=is_delayed)
+
+        first_step = self.pool.deadlines.add(min(self.slow_s, self.recheck_s), start_timer)
+        try:
+            with block:
+                return await channel.batch_read(
+                    self.ledger_id, entry_ids[0], len(entry_ids), self.settings.read_batch_bytes
+                )
+        except BookKeeperError:
+            return None
+        finally:
+            self.pool.deadlines.cancel(first_step)
+            if timer is not None:
+                timer.cancel()
+        return None
 
     async def resume(
         self, ensemble: tuple[BookieId, ...], entry_ids: Sequence[EntryId], index: BookieIndex, response: Any
@@ -192,7 +222,10 @@ class RangeReader:
 
 
 class _Requests:
-    """The requests of one read. A task wakes the reader itself, an iteration sooner than `asyncio.wait`."""
+    """The requests of one read. Each of them sends its own follow-up reads, and the last one ends the read.
+
+    A sole first request runs in the caller's task. It is interrupted if a speculative read overtakes it.
+    """
 
     def __init__(self, reader: RangeReader, read: SegmentRead, ensemble: tuple[BookieId, ...]) -> None:
         self._reader = reader
@@ -202,51 +235,49 @@ class _Requests:
         self._is_delayed = False  # whether the last check has put off a speculative read
         self._sent_s: dict[BookieIndex, float] = {}  # of the latest request to each awaited bookie
         self._loop = asyncio.get_running_loop()
-        self._tasks: list[asyncio.Task[Groups]] = []
-        self._woken: asyncio.Future[None] = self._loop.create_future()
+        self._tasks: list[asyncio.Task[None]] = []  # of the requests in flight
+        self._timer: asyncio.Handle | None = None
+        self._wake: Callable[[], object] | None = None  # ends the caller's current wait
+        self._has_ended = False
+        self._failure: BaseException | None = None  # unlike a bookie's error, it ends the read
 
     async def run(self, groups: Groups, late: _Request | None) -> None:
         """Send reads until the read is done; see `RangeReader._run`."""
-        self._send(groups)
-        if late is not None:
-            self._start(late)
-            self._speculate()
         try:
-            while not self._read.done:
-                delay_s = self._reader.recheck_s if self._is_delayed else self._backoff.delay_s
-                timer = self._loop.call_later(delay_s, self._wake)
-                try:
-                    await self._woken
-                finally:
-                    timer.cancel()
-                self._woken = self._loop.create_future()
-                self._continue()
+            if late is not None:
+                self._start(late)
+                self._speculate()
+            elif len(groups) == 1:
+                await self._request_inline(*groups.popitem())
+            else:
+                self._continue(groups)
+            if not self._has_ended:
+                ended = self._loop.create_future()
+                self._wake = partial(_resolve, ended)
+                await ended
+            if self._failure is not None:
+                raise self._failure
         finally:
+            self._wake = None
+            self._end()
+            self._failure = None  # its traceback refers to this object, as do those of cancelled tasks
             if self._tasks:
                 await cancel(self._tasks)
-                self._tasks.clear()  # their tracebacks refer to this object
+                self._tasks.clear()
 
-    def _continue(self) -> None:
-        """Send the follow-up reads of the finished requests, or speculative reads if there are none."""
-        finished = [task for task in self._tasks if task.done()]
-        if not finished:
-            self._speculate()
-        for task in finished:
-            self._tasks.remove(task)
-            self._send(task.result())
-
-    def _speculate(self) -> None:
-        is_delayed = self._reader.is_delayed
-        delayed = [i for i, sent_s in self._sent_s.items() if is_delayed(self._ensemble[i], sent_s)]
-        self._is_delayed = bool(delayed)
-        self._send(self._read.speculate(*delayed))
-        if not self._is_delayed:
-            self._backoff.double()
-
-    def _send(self, groups: Groups) -> None:
-        for index, entry_ids in groups.items():
-            self._is_delayed = False  # the new request gets a whole timeout
-            self._start(partial(self._request, index, entry_ids))
+    async def _request_inline(self, index: BookieIndex, entry_ids: list[EntryId]) -> None:
+        """Run a request in the caller's task, until it finishes or the read ends."""
+        pool = self._reader.pool
+        pool.channel(self._ensemble[index])  # this raises if the client is closed, before a timer starts
+        with Interruptible() as block:
+            self._wake = block.interrupt
+            deadline = pool.deadlines.add(self._reader.slow_s, self._on_timeout)
+            try:
+                groups = await self._request(index, entry_ids)
+            finally:
+                self._wake = None
+                pool.deadlines.cancel(deadline)
+            self._continue(groups)
 
     async def _request(self, index: BookieIndex, entry_ids: list[EntryId]) -> Groups:
         def on_send() -> None:
@@ -258,14 +289,55 @@ class _Requests:
         return groups
 
     def _start(self, request: _Request) -> None:
-        self._tasks.append(self._loop.create_task(self._wake_after(request)))
+        self._tasks.append(self._loop.create_task(self._continue_after(request)))
 
-    async def _wake_after(self, request: _Request) -> Groups:
+    async def _continue_after(self, request: _Request) -> None:
         try:
-            return await request()
-        finally:
+            self._continue(await request())
+        except (Exception, asyncio.CancelledError) as failure:
+            self._end(failure)
+        self._tasks.remove(cast("asyncio.Task[None]", asyncio.current_task()))
+
+    def _continue(self, groups: Groups) -> None:
+        """End the read if it is done. Otherwise, send `groups` and restart the timer."""
+        if self._has_ended or self._read.done:
+            self._end()
+            return
+        for index, entry_ids in groups.items():
+            self._is_delayed = False  # the new request gets a whole timeout
+            self._start(partial(self._request, index, entry_ids))
+        if self._timer is not None:
+            self._timer.cancel()
+        delay_s = self._reader.recheck_s if self._is_delayed else self._backoff.delay_s
+        self._timer = self._loop.call_later(delay_s, self._on_timeout)
+
+    def _on_timeout(self) -> None:
+        """Speculate in the next iteration, after the responses that arrived during a stall."""
+        if not self._has_ended:
+            self._timer = self._loop.call_soon(self._speculate)
+
+    def _speculate(self) -> None:
+        is_delayed = self._reader.is_delayed
+        try:
+            delayed = [i for i, sent_s in self._sent_s.items() if is_delayed(self._ensemble[i], sent_s)]
+            self._is_delayed = bool(delayed)
+            if not delayed:
+                self._backoff.double()
+            self._continue(self._read.speculate(*delayed))
+        except Exception as failure:  # an internal error must not leave the caller waiting
+            self._end(failure)
+
+    def _end(self, failure: BaseException | None = None) -> None:
+        """Stop the timer and wake the caller, unless the read has already ended."""
+        if self._has_ended:
+            return
+        self._has_ended, self._failure = True, failure
+        if self._timer is not None:
+            self._timer.cancel()
+        if self._wake is not None:
             self._wake()
 
-    def _wake(self) -> None:
-        if not self._woken.done():
-            self._woken.set_result(None)
+
+def _resolve(future: asyncio.Future[None]) -> None:
+    if not future.done():  # its waiter may have been cancelled
+        future.set_result(None)

@@ -1,5 +1,6 @@
 """The client's pool of bookie channels."""
 
+import operator
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from math import inf
@@ -12,6 +13,7 @@ from bkctl.client.transport.silence import silence_limit_ms
 from bkctl.errors import ClientClosedError
 from bkctl.formats.bookie_identity import BookieTarget
 from bkctl.formats.frame import RESPONSE_BYTES_MAX
+from bkctl.runtime.deadlines import Deadlines
 from bkctl.types import BookieId, LedgerId
 
 
@@ -42,6 +44,7 @@ class BookiePool:
         self.credentials = credentials.with_defaults()
         self._channels: dict[tuple[BookieId, bool, bool], BookieChannel] = {}
         self._closed = False
+        self.deadlines = Deadlines[Callable[[], None]](operator.call)  # of speculative reads
 
     @property
     def moved_s(self) -> float:
@@ -95,6 +98,7 @@ class BookiePool:
         self._closed = True
         for channel in self._channels.values():
             await channel.close()
+        self.deadlines.clear()
 
 
 class LedgerChannels(dict[BookieId, BookieChannel]):

@@ -41,7 +41,6 @@ from bkctl.monitoring.snapshot import (
 )
 from bkctl.monitoring.sources.api import Member, RunningCopies
 from bkctl.monitoring.sources.replication import ObstacleFinder, read_replication
-from bkctl.quorum.lac import NEGATIVE, lac_of_response
 from bkctl.quorum.reachability import Failure
 from bkctl.runtime.tasks import cancel, together
 from bkctl.streams.owners import OwnerSearch, StreamOwner
@@ -294,6 +293,8 @@ class LiveSource:
         return await self._ledgers.read(ledger_id)
 
     async def lac(self, ledger_id: LedgerId, metadata: LedgerMetadata, bookie_id: BookieId) -> int:
+        from bkctl.quorum.lac import NEGATIVE, lac_of_response
+
         digester = Digester.of(metadata)
         try:
             packet, last_entry = await self._pool.channel(bookie_id).read_lac(ledger_id)
@@ -302,6 +303,8 @@ class LiveSource:
         return lac_of_response(digester, ledger_id, packet, last_entry)
 
     async def entries(self, ledger_id: LedgerId, bookie_id: BookieId) -> Availability:
+        from bkctl.quorum.lac import NEGATIVE
+
         try:
             return await self._pool.channel(bookie_id).list_entries(ledger_id)
         except NEGATIVE:

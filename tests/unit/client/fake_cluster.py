@@ -1,6 +1,7 @@
 """A cluster without sockets, with in-memory metadata and scripted bookies."""
 
 import asyncio
+import operator
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import replace
@@ -31,6 +32,7 @@ from bkctl.metadata.drivers.memory import MemoryStore, MemoryTree
 from bkctl.metadata.store import MetadataStore
 from bkctl.quorum.pending import entries_in
 from bkctl.replicas.space import stored_bytes
+from bkctl.runtime.deadlines import Deadlines
 from bkctl.types import BookieId, EntryId, LedgerId
 from bkctl.wire.events import Contents, IdState, LongPollResponse
 
@@ -323,6 +325,7 @@ class FakePool:
         self._bookies = bookies
         self._channels: dict[tuple[BookieId, bool, bool], FakeChannel] = {}
         self._closed = False
+        self.deadlines = Deadlines(operator.call)
 
     def channel(
         self, bookie_id: BookieId, *, recovery: bool = False, replication: bool = False
@@ -336,6 +339,7 @@ class FakePool:
 
     async def close(self) -> None:
         self._closed = True
+        self.deadlines.clear()
 
 
 class FakeCluster:
