@@ -72,9 +72,7 @@ class BookieOperations(AdminBase):
             BookieHandleNotAvailableError: The bookie is not registered or does not respond.
             RefusedError: It has only Apache BookKeeper's HTTP API, which cannot do this.
         """
-        from bkctl.operations.bookies.control import flush
-
-        return await flush(self._store, parse_bookie_id(bookie_id), self._admin_access)
+        return await control.flush(self._store, parse_bookie_id(bookie_id), self._admin_access)
 
     async def scrub_status(self, bookie_id: str) -> "ScrubStatus":
         """Return the state of a bookie's scrubbing and repairs.
@@ -180,9 +178,7 @@ class BookieOperations(AdminBase):
             BookieHandleNotAvailableError: The bookie is not registered or does not respond.
             RefusedError: It has only Apache BookKeeper's HTTP API, which cannot do this.
         """
-        from bkctl.operations.bookies.control import set_log_level
-
-        return await set_log_level(self._store, parse_bookie_id(bookie_id), level, self._admin_access)
+        return await control.set_log_level(self._store, parse_bookie_id(bookie_id), level, self._admin_access)
 
     async def plan_config_reload(self, bookie_id: str) -> "ConfigReload":
         """Have a running bookie validate its configuration file, without applying it.
@@ -244,13 +240,12 @@ class BookieOperations(AdminBase):
         """
         from bkctl.config.bookie import load_bookie_settings
         from bkctl.operations.bookies import rename
-        from bkctl.operations.bookies.control import resolve_own_bookie_id
 
         old_id, new_id, path = parse_bookie_id(old), parse_bookie_id(new), Path(conf)
         rename.require_new_id(old_id, new_id)
         settings = load_bookie_settings(path, {})
         empty = load_bookie_settings(path, {"journalDirectories": rename.NO_JOURNAL})
-        rename.require_configured_id(path, resolve_own_bookie_id(empty), new_id)
+        rename.require_configured_id(path, control.resolve_own_bookie_id(empty), new_id)
         return await rename.plan_rename(self._store, settings, old_id, new_id, progress)
 
     @changing(succeeded=unless_raised, targets=("old", "new"))

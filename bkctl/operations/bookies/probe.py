@@ -4,6 +4,7 @@ Orchestrators run probes every few seconds, so heavy modules are imported only b
 and the time that imports take does not count against the deadline.
 """
 
+import asyncio
 import enum
 from collections.abc import Awaitable, Callable
 from contextlib import AbstractAsyncContextManager
@@ -32,8 +33,6 @@ from bkctl.security.credentials import proxy_of
 from bkctl.types import Address, BookieId
 
 if TYPE_CHECKING:
-    import asyncio
-
     from bkctl.client.transport.channel import BookieChannel
     from bkctl.client.transport.handshake import Credentials
     from bkctl.client.transport.pool import BookiePool
@@ -111,7 +110,6 @@ class _NotReadyError(BkctlError):
 
 async def run_probe(probe: Probe, session: AbstractAsyncContextManager[MetadataStore | None]) -> ProbeResult:
     """Run the checks. `session` is entered within the deadline; a liveness check of an address needs none."""
-    import asyncio
     from importlib import import_module
 
     # Imports take seconds on a busy machine, and must not count as the bookie's time.
@@ -132,7 +130,7 @@ async def run_probe(probe: Probe, session: AbstractAsyncContextManager[MetadataS
 
 
 async def _run_checks(
-    probe: Probe, result: ProbeResult, store: MetadataStore | None, deadline: "asyncio.Timeout"
+    probe: Probe, result: ProbeResult, store: MetadataStore | None, deadline: asyncio.Timeout
 ) -> None:
 
     timeout_ms = max(1, int(probe.within_s * 1000))
@@ -212,8 +210,6 @@ async def require_disk_progress(store: MetadataStore, channel: "BookieChannel") 
 
     Raises RequestTimeoutError if a disk makes no progress, or the error of reading the registration.
     """
-    import asyncio
-
     if (await store.registration.service_info(channel.bookie_id)).address_of(ADMIN_GRPC) is None:
         return
     forces = (channel.force_ledger(_UNUSED_LEDGER_ID - number) for number in range(_DIRECTORIES_PROBED))
@@ -231,10 +227,8 @@ async def _check_ready(
     bookie_id: BookieId,
     probe: Probe,
     result: ProbeResult,
-    deadline: "asyncio.Timeout",
+    deadline: asyncio.Timeout,
 ) -> None:
-    import asyncio
-
     async def read_registration() -> None:
         if bookie_id in (listed := await store.registration.sets()).registered:
             result.registered = listed.state_of(bookie_id)
