@@ -29,7 +29,8 @@ from bkctl.server.bookie import Bookie
 from bkctl.server.requests.coalescing_policy import CoalescingPolicy
 
 _POLLED_MAX = 256  # bounds the time for which one interval's reads block the event loop
-_MIXED_S = 5.0  # after bulk data, or a request that is not an add
+_MIXED_S = 5.0  # after a request that is not an add
+_MIXED_AFTER_BULK_S = 0.1  # short, because a steady writer also sends bulk data after each of its pauses
 _INTERVAL_MS_MAX = 2  # a longer interval would save little more
 _BULK_BYTES = 64 << 10  # with this much in one interval, the size of the socket buffer may limit the writer
 
@@ -174,7 +175,7 @@ class AddCoalescer:
             peer.drop()  # as a transport does, because the connection's state is unknown
             raise
         if size_bytes >= _BULK_BYTES or size_bytes == len(buffer):
-            peer.coalescing.mixed_until_s = self._now_s() + _MIXED_S
+            peer.coalescing.mixed_until_s = self._now_s() + _MIXED_AFTER_BULK_S
             return False
         return size_bytes > 0
 

@@ -270,6 +270,23 @@ def test_a_bulk_writer_returns_to_the_event_loop_and_its_adds_still_share_commit
     runner.run(scenario())
 
 
+def test_a_steady_writer_is_polled_again_soon_after_a_burst(tmp_path: Path, runner: asyncio.Runner) -> None:
+    """A client that pauses for 13 ms at 5,000 adds of 1 KiB per second then sends 64 KiB at once."""
+
+    async def scenario() -> None:
+        async with coalescing(tmp_path) as control:
+            wire = await control.writer(7)
+            wire.send(add(7, 1, bytes(2 << 20)).encode())
+            await control.end_interval()
+            assert (await response(wire), control.polled) == ((1, 0), 0)
+            for entry_id, now_s, polled in (2, 0.05, 0), (3, 0.15, 1):
+                control.now_s = now_s
+                assert (await wire.ask(add(7, entry_id))).rc == 0
+                assert control.polled == polled
+
+    runner.run(scenario())
+
+
 def test_a_paused_connection_is_not_read_at_the_end_of_an_interval(
     tmp_path: Path, runner: asyncio.Runner
 ) -> None:
