@@ -250,7 +250,7 @@ def test_all_connections_return_to_the_event_loop_when_the_policy_stops(
     runner.run(scenario())
 
 
-def test_a_bulk_writer_returns_to_the_event_loop_and_its_adds_still_share_commits(
+def test_a_bulk_writer_returns_to_the_event_loop_briefly_and_its_adds_still_share_commits(
     tmp_path: Path, runner: asyncio.Runner, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("bkctl.server.requests.add_coalescer._BULK_BYTES", 1000)
@@ -261,28 +261,16 @@ def test_a_bulk_writer_returns_to_the_event_loop_and_its_adds_still_share_commit
             wire.send(add(7, 1, bytes(2 << 20)).encode())
             await control.end_interval()
             assert (await response(wire), control.polled) == ((1, 0), 0)
+            # A steady writer also sends bulk data after a pause, so it must soon be polled again.
+            for entry_id, now_s, polled in (2, 0.05, 0), (3, 0.15, 1):
+                control.now_s = now_s
+                assert (await wire.ask(add(7, entry_id))).rc == 0
+                assert control.polled == polled
             await control.end_interval(0)
             assert control.server.bookie.holds_appends
             control.wanted = False
             await control.end_interval(0)
             assert not control.server.bookie.holds_appends
-
-    runner.run(scenario())
-
-
-def test_a_steady_writer_is_polled_again_soon_after_a_burst(tmp_path: Path, runner: asyncio.Runner) -> None:
-    """A client that pauses for 13 ms at 5,000 adds of 1 KiB per second then sends 64 KiB at once."""
-
-    async def scenario() -> None:
-        async with coalescing(tmp_path) as control:
-            wire = await control.writer(7)
-            wire.send(add(7, 1, bytes(2 << 20)).encode())
-            await control.end_interval()
-            assert (await response(wire), control.polled) == ((1, 0), 0)
-            for entry_id, now_s, polled in (2, 0.05, 0), (3, 0.15, 1):
-                control.now_s = now_s
-                assert (await wire.ask(add(7, entry_id))).rc == 0
-                assert control.polled == polled
 
     runner.run(scenario())
 
