@@ -50,7 +50,7 @@ RECORDS = (
                   ("bookie config set bookieId=renamed -c {work}/lost.conf --yes",), scans=_RECHECKED),
             MetadataOnly(),
             MetadataChange("f g -c {work}/g.conf --yes", "--dry-run",
-                           Undo("nothing: rename it back", " cookie rename g f'"), NOT_ITS_START,
+                           Undo("nothing: rename it back", "g.conf cookie rename g f'"), NOT_ITS_START,
                            failing=["a g -c {work}/g.conf --yes"])),
     Command("pulsar topics", Trips(25), _ON_PULSAR, Rows("topic ledgers held_by")),
     Command("pulsar show", Example("public/default/orders"), Trips(25, "tenant/space0/topic"),

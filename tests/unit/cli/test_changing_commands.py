@@ -125,6 +125,7 @@ def test_a_kill_leaves_what_can_be_finished_and_undone(cluster: SmallCluster, co
 
 
 @sweep("command", sorted(METADATA_CHANGES), every=13)
+@pytest.mark.usefixtures("addressed_advice")
 def test_on_a_new_cluster_last_undoes_the_command_or_warns_of_it(cluster: SmallCluster, command: str) -> None:
     change = METADATA_CHANGES[command]
     cluster.bring_back("new")
