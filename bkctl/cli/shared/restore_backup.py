@@ -95,12 +95,7 @@ def _restore_all(file: Path, streams_under: str | None) -> None:
         if plan.missing_nodes and not is_dry_run():
             confirm_change(_describe(plan))
             run(BookKeeperAdmin.restore(plan, progress=progress))
-            note(
-                "next, start all bookies and autorecovery: the auditor checks the replicas of all ledgers. "
-                "Recover the ledgers that were open, or reads can omit their last entries. "
-                "Bookies keep ledgers that are younger than the backup until "
-                f"'{Command('gc release --all')}'"
-            )
+            _note_next_steps(plan)
     row = {
         "file": str(file),
         "nodes": plan.nodes,
@@ -113,6 +108,19 @@ def _restore_all(file: Path, streams_under: str | None) -> None:
         "open_ledgers": plan.unclosed_ledgers,
     }
     emit_descriptions("MetadataRestore", [row], _COLUMNS)
+
+
+def _note_next_steps(plan: "RestorePlan") -> None:
+    note(
+        "next, start all bookies and autorecovery: the auditor checks the replicas of all ledgers. "
+        f"Bookies keep ledgers that are younger than the backup until '{Command('gc release --all')}'"
+    )
+    if plan.unclosed_ledgers:
+        listing, recovery = Command("ledger list --state in_recovery -o name"), Command("ledger recover -")
+        note(
+            f"then recover the {count_of(plan.unclosed_ledgers, 'ledger that was', 'ledgers that were')} "
+            f"open, or reads can omit acknowledged entries: '{listing} | {recovery} --yes'"
+        )
 
 
 def _describe(plan: "RestorePlan") -> str:

@@ -46,6 +46,17 @@ def test_restored_into_an_empty_cluster_it_is_the_same(
     assert tree_of(new) == tree_of(full)
 
 
+@pytest.mark.usefixtures("addressed_advice")
+@pytest.mark.parametrize("state", [MetadataState.OPEN, MetadataState.CLOSED])
+def test_a_restore_shows_how_to_recover_the_ledgers_that_were_open(bkctl, uri, tmp_path, state) -> None:
+    create_ledgers(uri, [MetadataState.CLOSED, state])
+    file, new = str(tmp_path / "backup.gz"), f"sqlite://{tmp_path}/new.db"
+    assert bkctl("metadata", "backup", file, "-u", uri).code == 0
+    restored = bkctl("metadata", "restore", file, "--yes", "-u", new)
+    pipe = f"bkctl -u {new} ledger list --state in_recovery -o name | bkctl -u {new} ledger recover - --yes"
+    assert (pipe in restored.err) == (state is MetadataState.OPEN)
+
+
 @pytest.mark.parametrize("had_ledgers", [False, True])
 def test_new_ledgers_do_not_get_the_ids_of_those_that_are_younger_than_the_backup(
     bkctl: Bkctl, uri: str, tmp_path: Path, had_ledgers: bool
