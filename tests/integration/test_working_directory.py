@@ -6,6 +6,8 @@ from pathlib import Path
 
 import pytest
 
+from bkctl.errors import NotFoundError
+from bkctl.operations import BlockingBookKeeperAdmin
 from tests.support.installation import BKCTL, DIRECTORIES, Installation, run_in
 from tests.support.ports import free_port
 
@@ -56,6 +58,12 @@ def test_commands_beside_the_configuration_name_the_data_and_change_nothing(used
         assert "not in use yet" not in done.stdout, words
     assert [*here.iterdir()] == [used.conf]
     assert has_cookie(used)
+
+
+def test_the_library_names_the_data_before_a_rename(used: Installation, monkeypatch) -> None:
+    monkeypatch.chdir(used.elsewhere)
+    with BlockingBookKeeperAdmin(used.uri) as admin, pytest.raises(NotFoundError, match="the data is in"):
+        admin.plan_rename(used.bookie_id, "other", used.conf)
 
 
 def test_empty_directories_from_an_earlier_mistake_do_not_count_as_the_data(used: Installation) -> None:

@@ -13,7 +13,6 @@ from bkctl.cli.render import Column, Row
 from bkctl.cli.run_admin import run_admin
 from bkctl.cli.shared.bookie_options import LocalBookie
 from bkctl.cli.traits import Traits
-from bkctl.errors import NotFoundError
 from bkctl.runtime.text import count_of
 from bkctl.types import BookieId
 
@@ -57,13 +56,10 @@ def rename(
 
 def rename_bookie(old: BookieId, new: BookieId, conf: Path) -> Row:
     """Rename the bookie. Raises RefusedError if it runs, ConflictError if the cookies are not as expected."""
-    from bkctl.config.relative import find_unused
     from bkctl.operations.bookies.rename import require_new_id, require_unused_directories
 
     require_new_id(old, new)
     loaded = LocalBookie(conf).load()
-    if (unused := find_unused(loaded)) and unused.home:
-        raise NotFoundError(str(unused))
     global_options().changes_metadata = not is_dry_run()
     plan = run_admin(
         loaded.metadata_uri, lambda admin, progress: admin.plan_rename(old, new, conf, progress=progress)
