@@ -108,8 +108,9 @@ def satisfying(expected: str, accepts: Callable[[Any], object]) -> Rule:
 
 
 def optional(rule: Rule, default: object = None) -> Rule:
-    """Return a rule that also accepts None, which stands for `default`."""
-    return Rule(rule.expected, lambda value: default if value is None else rule.convert(value))
+    """Return a rule that also accepts None and the object `default`, which both stand for `default`."""
+    convert = rule.convert
+    return Rule(rule.expected, lambda value: default if value is None or value is default else convert(value))
 
 
 def not_empty(rule: Rule, remedy: str = "") -> Rule:
@@ -125,12 +126,8 @@ def not_empty(rule: Rule, remedy: str = "") -> Rule:
 
 
 def unless_empty(rule: Rule, default: object = None) -> Rule:
-    """Return a rule for a selection, which must not fall back to its default because it is empty or blank.
-
-    None and the object `default` itself stand for the default.
-    """
-    convert = not_empty(rule, "; leave it out or pass None to get the default").convert
-    return Rule(rule.expected, lambda value: default if value is None or value is default else convert(value))
+    """Return a rule for a selection, which must not select its default because it is empty or blank."""
+    return optional(not_empty(rule, "; leave it out or pass None to get the default"), default)
 
 
 def one_of(*rules: Rule) -> Rule:

@@ -133,11 +133,11 @@ class MaintenanceOperations(AdminBase):
 
         return await list_maintenance(self._store)
 
-    @checked(bookies=unless_empty(list_of(TEXT)))
+    @checked(bookies=unless_empty(list_of(TEXT), ()))
     async def plan_rolling_restart(
         self,
         restart: str | Callable[[BookieId], Awaitable[object]],
-        bookies: str | Iterable[str] | None = None,
+        bookies: str | Iterable[str] | None = (),
         *,
         resume: bool = False,
         start_over: bool = False,
@@ -152,6 +152,7 @@ class MaintenanceOperations(AdminBase):
                 shell, or a coroutine function that takes the bookie id.
             bookies: The bookies in their order; by default all registered ones. The auditor's is moved last.
                 An empty list is rejected, so that a search without results cannot restart all bookies.
+                The empty tuple is the default, so pass the results of a search as a list.
             resume: Resume an unfinished rolling restart even if it is older or had another command.
             start_over: Discard an unfinished rolling restart.
             progress: Receives warnings.

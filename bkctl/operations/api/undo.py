@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from bkctl.operations.metadata.undo_records import UndoRecord
 
 
-@checked(ledger_ids=unless_empty(list_of(NON_NEGATIVE_INT)))
+@checked(ledger_ids=unless_empty(list_of(NON_NEGATIVE_INT), ()))
 class UndoOperations(AdminBase):
     """Operations for the undo log."""
 
@@ -74,7 +74,7 @@ class UndoOperations(AdminBase):
         self,
         record: "UndoRecord | FilePath",
         *,
-        ledger_ids: Iterable[int] | None = None,
+        ledger_ids: Iterable[int] | None = (),
         progress: ProgressCallback | None = None,
     ) -> "UndoPlan":
         """Check which changes of an undo record can be reverted.
@@ -82,7 +82,7 @@ class UndoOperations(AdminBase):
         Args:
             record: A record, its name, or the path of an undo file.
             ledger_ids: Limits the undo to these ledgers. By default, the whole record is reverted. An empty
-                list is rejected.
+                list is rejected. The empty tuple is the default, so pass the results of a search as a list.
             progress: Receives progress events.
 
         Returns:

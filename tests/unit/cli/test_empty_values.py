@@ -196,14 +196,17 @@ def test_the_library_takes_no_empty_selection_for_its_default(cluster):
     cluster.done("ledger delete 1 3 --confirm 2")
     (record,) = (cluster.work / "state/bkctl/changes").glob("*.1.jsonl")
     with BlockingBookKeeperAdmin(cluster.uri) as admin:
-        for empty in "", [], (), set(), iter(()):
+        for empty in "", [], set(), iter(()):
             with pytest.raises(BadInputError):
                 admin.plan_undo(record, ledger_ids=empty)
             with pytest.raises(BadInputError):
                 admin.plan_rolling_restart("restart {bookie}", empty)
         with pytest.raises(BadInputError, match="empty"):
             admin.rotate_backups("", keep=1)
-        assert admin.plan_undo(record, ledger_ids=None).steps == admin.plan_undo(record).steps
+        for default in None, ():  # a program may pass on the default of 0.7.0
+            assert admin.plan_undo(record, ledger_ids=default).steps == admin.plan_undo(record).steps
+            restart = "restart {bookie}"
+            assert admin.plan_rolling_restart(restart, default) == admin.plan_rolling_restart(restart)
     for arguments in {"path": ""}, {"bind": True, "servers": ""}:
         with pytest.raises(BadInputError):
             BlockingLogNamespace(cluster.uri, **arguments)
