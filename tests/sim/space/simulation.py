@@ -161,9 +161,7 @@ class SpaceSimulation(Simulation):
             with suppress_errno({errno.ENOSPC}):  # clients can fill so small a disk between two checks
                 await bookie.server.flush()
             collector = bookie.server.collector
-            await collector.run_next(force=True)
-            while "was lost" in (collector.status().error or ""):  # the day would have had further runs
-                await collector.run_next(force=True)
+            await _repeat_after_lost_replies(collector, partial(collector.run_next, force=True))
 
         for bookie in self.bookies:
             if bookie.server is not None:
@@ -173,11 +171,17 @@ class SpaceSimulation(Simulation):
 
     def do_start_grace(self) -> None:
         """Let the idle bookies notice the deleted ledgers, which starts their grace periods."""
+
+        async def collect(collector) -> None:
+            await collector.collect()
+            await asyncio.sleep(5)  # for the deletions that the earlier adds need
+
         self.do_sleep("30000")
         for bookie in self.bookies:
-            self._call(bookie.process, bookie.server.collector.collect())
+            collector = bookie.server.collector
+            self._call(bookie.process, _repeat_after_lost_replies(collector, partial(collect, collector)))
         self._grace_began_at = self.world.now
-        self.do_sleep("5000")
+        self._wait([bookie.process for bookie in self.bookies], 600 * S)
         self._undoable = self.space.deleted_entries()
 
     def do_expect_grace(self) -> None:
@@ -291,3 +295,10 @@ class SpaceSimulation(Simulation):
     async def _read(self, client: BookKeeper, ledger: Ledger) -> None:
         if ledger.metadata.closed:  # a recovery would need writable bookies
             await super()._read(client, ledger)
+
+
+async def _repeat_after_lost_replies(collector, collect) -> None:
+    """Run a collection until no injected fault interrupts it, as the bookie's later runs would."""
+    await collect()
+    while "was lost" in (collector.status().error or ""):
+        await collect()
