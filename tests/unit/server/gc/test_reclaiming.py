@@ -244,6 +244,18 @@ async def test_a_request_includes_the_newest_log(tmp_path, journal_piece_bytes_m
         await assert_all_readable(w)
 
 
+async def test_a_forced_collection_frees_the_repeated_entries_of_a_journal_file(tmp_path):
+    async with bookie_on_small_disks(tmp_path, **{"bkctl.journalPieceBytesMin": "1"}) as w:
+        await write(w, 1, LIVE)
+        for _ in range(3):  # within one flush, so that the index never has the first two
+            assert (await w.wire.ask(v2.AddRequest(0, KEY, entry_of(LIVE, 1)))).rc == 0
+        w.counts[LIVE] = 2
+        await w.server.flush()
+        await w.server.collector.run_now(force=True)
+        assert stored_entries(w) == 2
+        await assert_all_readable(w)
+
+
 async def after_deletions_on_an_almost_full_disk(w):
     """Leave 2 MiB until the bookie is read-only, and no garbage."""
     await write(w, 1, DEAD)
