@@ -24,7 +24,6 @@ class ShardSimulation(Simulation):
 
     session = ShardedSession
     _snapshot_shards: tuple[range, ...] = ()
-    _has_gone_back = False
     _structure: Snapshot | None = None  # the store before its first fault
     _split_early: frozenset[tuple[Ledger, BookieId]] = frozenset()  # before that bookie's next generation
     _lost_generation: frozenset[BookieId] = frozenset()  # or their incarnation
@@ -147,12 +146,6 @@ class ShardSimulation(Simulation):
         if self._has_gone_back:  # a bookie whose check has failed repeats it after a second, and then exits
             self.do_sleep("1300")
         super()._end()
-
-    def _needs_acceptance(self) -> bool:
-        """Return whether the operator checks the shards. Only a lost bookie may have had witnesses there."""
-        return super()._needs_acceptance() or (
-            self._has_gone_back and any(each.retired for each in self.bookies)
-        )
 
     def _restore_structure(self) -> None:
         """Put back what an operator can: the cluster's own nodes, and the cookies of existing bookies."""

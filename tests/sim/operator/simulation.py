@@ -92,6 +92,7 @@ class Simulation:
         self._commands: list[Command] = []
         self._backup: tuple[Path, dict[str, int]] | None = None
         self._snapshot: tuple[Snapshot, dict[str, int]] | None = None
+        self._has_gone_back = False
         self._decommissioned: list[SimBookie] = []
         self._started: list[Process] = []  # by the current step
         self._hold_at: int | None = None
@@ -381,6 +382,7 @@ class Simulation:
         """Restore the store from the snapshot. Bookies keep running, and all other clients are stopped."""
         if self._snapshot is not None:
             self._stop_clients()
+            self._has_gone_back = True
             self.machines.replace_store(self._snapshot[0])
             counter = self.machines.store.find("/ledgers/idgen")
             for bookie in self.bookies:
@@ -497,7 +499,8 @@ class Simulation:
         self.oracle.check_stored()
 
     def _needs_acceptance(self) -> bool:
-        return any(bookie.server is None and not bookie.retired for bookie in self.bookies)
+        """Return whether the store may be older than a stopped bookie, or than one that is now lost."""
+        return any(self._has_gone_back if each.retired else each.server is None for each in self.bookies)
 
     def _add_bookies(self) -> None:
         """Replace lost bookies with new ones, as far as the recoveries of unclosed ledgers need them."""
