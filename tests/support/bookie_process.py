@@ -181,13 +181,13 @@ def _write_lock(uri: str) -> Iterator[None]:
 
 
 def _suspend(pid: int) -> None:
-    """Send SIGSTOP, and wait until every thread has stopped, which lets pending writes finish."""
+    """Send SIGSTOP, and wait until every thread has stopped or exited, which lets pending writes finish."""
     os.kill(pid, signal.SIGSTOP)
 
     def has_stopped() -> bool:
         stats = Path(f"/proc/{pid}/task").glob("*/stat")
         try:
-            return all(stat.read_text().rpartition(")")[2].split()[0] == "T" for stat in stats)
+            return all(stat.read_text().rpartition(")")[2].split()[0] in "TZ" for stat in stats)
         except (FileNotFoundError, ProcessLookupError):  # a thread has just exited
             return False
 
