@@ -107,8 +107,8 @@ class ReusedIds:
             if not {*ensemble}.isdisjoint(unresponsive):
                 with suppress(NotEnoughBookiesError):
                     ensemble = await self._choose(quorums, custom_metadata, unresponsive)
-            # A bookie detects a reuse at its first add, but would serve old entries if it missed the adds.
-            if {*ensemble}.isdisjoint(unresponsive) or quorums.ack_quorum_size == quorums.write_quorum_size:
+            # A bookie that is restarting could not distinguish the new entries from an earlier ledger's.
+            if {*ensemble}.isdisjoint(unresponsive):
                 return IdPlan(ensemble, states)
         if await retry.call(partial(ledgers.exists, ledger_id)):
             raise LedgerExistsError(f"ledger {ledger_id} already exists; choose another id")

@@ -56,6 +56,7 @@ def test_no_invariant_breaks(profile, seed):
         pytest.param(1389, "reused ids", id="the earlier writer continues after its leftovers"),
         pytest.param(1448, "reused ids", id="a new writer adds during the final check of a deletion"),
         pytest.param(4366, "reused ids", id="both writers add while the bookies cannot read the store"),
+        pytest.param(35313, "reused ids", id="an id is reused while all bookies restart"),
         pytest.param(268, "losses after a reuse", id="the source of a copy has missed an unannounced reuse"),
         pytest.param(276, "losses after a reuse", id="only unresponsive bookies know the id"),
     ],

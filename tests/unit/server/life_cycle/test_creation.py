@@ -99,13 +99,14 @@ async def test_a_rejected_creation_changes_nothing(tmp_path, obstacle, error, me
         assert all(server.storage.ledger(77).highest_entry_id == 9 for server in servers)
 
 
-async def test_a_bookie_that_may_miss_adds_must_confirm_that_it_has_no_earlier_ledger(tmp_path):
+@pytest.mark.parametrize("ack_quorum_size", [1, 2])
+async def test_each_member_must_confirm_that_it_has_no_earlier_ledger(tmp_path, ack_quorum_size):
     async with cluster(tmp_path, 2) as (servers, connect):
         client = await connect()
         servers[0].successions.prepare_reuse = lambda *_, **__: asyncio.Event().wait()
         with pytest.raises(ConflictError, match="b0 does not confirm"):
-            await client.create_ledger(ledger_id=77, **PAIR | {"ack_quorum_size": 1})
-        await (await write_old(client, **PAIR)).close()
+            await client.create_ledger(ledger_id=77, **PAIR | {"ack_quorum_size": ack_quorum_size})
+        await (await client.create_ledger(**PAIR)).close()  # a generated id needs no confirmation
 
 
 async def test_a_used_id_avoids_a_bookie_that_does_not_respond(tmp_path):
