@@ -26,6 +26,7 @@ class ShardSimulation(Simulation):
     _snapshot_shards: tuple[range, ...] = ()
     _structure: Snapshot | None = None  # the store before its first fault
     _split_early: frozenset[tuple[Ledger, BookieId]] = frozenset()  # before that bookie's next generation
+    _at_rollback: tuple = ()  # each bookie, with its server at the last rollback
     _lost_generation: frozenset[BookieId] = frozenset()  # or their incarnation
 
     def run(self) -> None:
@@ -58,6 +59,8 @@ class ShardSimulation(Simulation):
             }
             self._store.split(shard, int(percent) / 100)
             self.world.covered["shard split"] += 1
+        # These bookies have yet to determine which shards have gone back.
+        self._excuse_unproven(each for each, server in self._at_rollback if each.server in (None, server))
 
     def do_move_leaders(self) -> None:
         self._store.interruptions += 1
@@ -99,7 +102,8 @@ class ShardSimulation(Simulation):
             acknowledged, versions_too=True, concerns=lambda path: self._store.shard_of(path) in shards
         )
         self.world.covered["shards rolled back"] += 1
-        self._excuse_unproven()
+        self._at_rollback = tuple((each, each.server) for each in self.bookies)
+        self._excuse_unproven(self.bookies)
         # A bookie that has checked the store either exits or raises its generation.
         running = [
             (each, each.server, each.server.guard.history.record) for each in self.bookies if each.server
@@ -121,10 +125,10 @@ class ShardSimulation(Simulation):
             if self._store.shard_of(path) in shards
         }
 
-    def _excuse_unproven(self) -> None:
+    def _excuse_unproven(self, bookies) -> None:
         """Excuse the documented limit: splits have left a bookie without proof that a shard is current."""
         store = self._store
-        for bookie_id in (bookie.bookie_id for bookie in self.bookies):
+        for bookie_id in (bookie.bookie_id for bookie in bookies):
             witnessed = [*map(store.shard_of, store.paths_at(f"{_TIMELINE}/witnesses/{bookie_id}", 1))]
             is_lost = bookie_id in self._lost_generation
             for ledger in (each for each in self.oracle.ledgers.values() if each.exists):

@@ -44,6 +44,8 @@ def test_no_invariant_breaks(profile, seed):
         pytest.param(
             1814, "random commands on shards", id="a former writer updates a ledger during a restore"
         ),
+        pytest.param(45916, None, id="a shard is split between a rollback and a bookie's start"),
+        pytest.param(16504, None, id="the bookie that has detected a rollback is lost"),
         pytest.param(9, "reused ids", id="leftovers block a recovery after a restart"),
         pytest.param(137, "reused ids", id="leftovers block a recovery after a slow store"),
         pytest.param(4, "reused ids", id="an open ledger is restored over its successor"),
