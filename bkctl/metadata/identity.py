@@ -255,13 +255,17 @@ class IdentityGuard(WrappedTree):
         self._rejected.clear()
 
     async def connected(self) -> None:
-        if self.session_state is not SessionState.CONNECTED:
-            async with supervised(self._raise_once_rejected):
-                await self._tree.connected()
-
-    async def _raise_once_rejected(self) -> None:
-        await self._rejected.wait()
-        self._require_accepted()
+        if self.session_state is SessionState.CONNECTED:
+            return
+        # Not `supervised`, because asyncio warns of a generator that starts while the event loop shuts down.
+        connecting = asyncio.create_task(self._tree.connected())
+        rejection = asyncio.create_task(self._rejected.wait())
+        try:
+            await asyncio.wait([connecting, rejection], return_when=asyncio.FIRST_COMPLETED)
+            self._require_accepted()
+            await connecting
+        finally:
+            await cancel([connecting, rejection])
 
     def _require_accepted(self) -> None:
         if self._rejected.is_set() and self.session_state is SessionState.LOST:
