@@ -25,7 +25,7 @@ def test_every_suggestion_names_a_command_and_only_its_options():
     for place, words in suggestions():
         node = next(nodes[path] for count in (3, 2, 1, 0) if (path := tuple(words[:count])) in nodes)
         known = {name for parameter in node.command.get_params(node.context) for name in parameter.opts}
-        unknown = [word for word in words if word.startswith("-") and word not in known]
+        unknown = [word for word in words if word.startswith("-") and word not in {*known, "-"}]
         is_incomplete = node.verbs and len(words) > len(node.path) and "--help" not in words
         if is_incomplete or (unknown and node.path[0] != "shell"):  # the shell has a parser of its own
             wrong.append(f"{place}: {' '.join(words)}")

@@ -4,7 +4,6 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from bkctl.client.arguments import NON_NEGATIVE, checked, integer, optional, whole_limit
-from bkctl.errors import NotFoundError
 from bkctl.operations.api.base import AdminBase, changing, undoable
 from bkctl.operations.api.declaration import unless_raised
 from bkctl.operations.bookies import control
@@ -242,14 +241,12 @@ class BookieOperations(AdminBase):
             ConflictError: Another bookie has the new id, or the directories belong to another bookie.
         """
         from bkctl.config.bookie import load_bookie_settings
-        from bkctl.config.relative import find_unused
         from bkctl.operations.bookies import rename
 
         old_id, new_id, path = parse_bookie_id(old), parse_bookie_id(new), Path(conf)
         rename.require_new_id(old_id, new_id)
         settings = load_bookie_settings(path, {})
-        if (unused := find_unused(settings)) and unused.home:
-            raise NotFoundError(str(unused))
+        rename.require_data_here(settings)
         empty = load_bookie_settings(path, {"journalDirectories": rename.NO_JOURNAL})
         rename.require_configured_id(path, control.resolve_own_bookie_id(empty), new_id)
         return await rename.plan_rename(self._store, settings, old_id, new_id, progress)

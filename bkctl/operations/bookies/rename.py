@@ -18,6 +18,7 @@ from pathlib import Path
 
 from bkctl.client.bookkeeper import BookKeeper
 from bkctl.config.bookie import BookieSettings
+from bkctl.config.relative import find_unused
 from bkctl.errors import (
     BadInputError,
     BkctlError,
@@ -118,6 +119,12 @@ def require_new_id(old: BookieId, new: BookieId) -> None:
     """Raise BadInputError if a rename would not change the id."""
     if old == new:
         raise BadInputError(f"the old and the new id are both {old}; specify a different new id")
+
+
+def require_data_here(settings: BookieSettings) -> None:
+    """Raise NotFoundError if the bookie's relative directories are below another working directory."""
+    if (unused := find_unused(settings)) and unused.home:
+        raise NotFoundError(str(unused))
 
 
 def require_configured_id(conf: Path, configured: BookieId, new: BookieId) -> None:
