@@ -25,8 +25,9 @@ pytestmark = pytest.mark.system
 
 _FINDING = "registered bookies are unreachable from here"
 _DISRUPTIVE = re.compile(
-    r"restart at least|accept-loss|ledger recover|stop it and run|no bookie is writable|\b[1-9]\d* down"
+    r"restart at least|accept-loss|stop it and run|no bookie is writable|\b[1-9]\d* down"
     r"|\b[a-e]:? is down"  # the metadata proves that only f is lost
+    r"|ledger recover(?! - --yes)"  # a restore suggests that pipe for the ledgers that it has fenced itself
 )
 COMMANDS = sorted(name for name in RECORDS.keys() & ON_CLUSTER if not RECORDS[name].is_exempt(WithoutBookies))
 
