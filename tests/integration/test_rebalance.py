@@ -44,6 +44,10 @@ def test_a_bookie_that_joined_gets_its_share_though_the_command_is_killed(uri: s
     cluster[3].start()
     joined, words = cluster[3].name, ["cluster", "rebalance", "--yes"]
 
+    def is_settled() -> bool:
+        return all(row["used_ratio"] > 0.1 for row in items(uri, *words, "--plan"))
+
+    eventually(is_settled, "the new bookie reports the space of its own files")
     plan = items(uri, *words, "--plan")
     count = sum(len(row["moves"]) for row in plan)
     before, after = ([row[key] for row in plan] for key in ("used_ratio", "expected_ratio"))
