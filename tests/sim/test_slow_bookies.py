@@ -116,14 +116,22 @@ def _optional_changes():
         yield acks
 
 
+def _plans(seeds):
+    """Yield steady writers, whose adds overlap each handover, and then the generated plans."""
+    adds = [f"at {ms} add 2" for ms in range(5, 105)]
+    for seed in range(10):
+        yield parse("\n".join([f"seed {seed}", "shape 2/2/2 of 5", *adds]))
+    yield from map(plan_of, range(seeds))
+
+
 @pytest.mark.fault("F79")
 @pytest.mark.parametrize(
     "seeds", [pytest.param(100, marks=pytest.mark.system), pytest.param(3000, marks=pytest.mark.long)]
 )
 def test_acknowledgements_during_ensemble_changes_break_no_invariant(seeds):
     with _optional_changes() as acks:
-        for seed in range(seeds):
-            run(plan_of(seed))
+        for plan in _plans(seeds):
+            run(plan)
     assert acks.keys() == {"handover", "failure"}
 
 
@@ -144,4 +152,4 @@ _DEFECTS = {
 def test_a_defect_of_an_optional_change_is_found(defect):
     method, *edit = _DEFECTS[defect]
     with _optional_changes(), edited(LedgerAdds, method, edit):
-        assert not all(holds(plan_of(seed)) for seed in range(1000))
+        assert not all(map(holds, _plans(1000)))
