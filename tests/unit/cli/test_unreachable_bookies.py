@@ -25,9 +25,8 @@ pytestmark = pytest.mark.system
 
 _FINDING = "registered bookies are unreachable from here"
 _DISRUPTIVE = re.compile(
-    r"restart at least|accept-loss|stop it and run|no bookie is writable|\b[1-9]\d* down"
+    r"restart at least|accept-loss|ledger recover|stop it and run|no bookie is writable|\b[1-9]\d* down"
     r"|\b[a-e]:? is down"  # the metadata proves that only f is lost
-    r"|ledger recover(?! - --yes)"  # a restore suggests that pipe for the ledgers that it has fenced itself
 )
 COMMANDS = sorted(name for name in RECORDS.keys() & ON_CLUSTER if not RECORDS[name].is_exempt(WithoutBookies))
 
@@ -72,7 +71,9 @@ def test_a_command_needs_only_metadata_or_ends_without_a_change(
     if isinstance(run, MetadataOnly):
         ended = cluster.run(*cluster.words(line))
         assert ended.code == run.code, ended
-        assert _DISRUPTIVE.findall(ended.out + ended.err) == []
+        # A restore's advice concerns the ledgers that were open at the backup, not the bookies.
+        expected = ["ledger recover"] if command == "metadata restore" else []
+        assert _DISRUPTIVE.findall(ended.out + ended.err) == expected
     else:
         _assert_refused(cluster, line, findings=int(not run.probes_one))
 
