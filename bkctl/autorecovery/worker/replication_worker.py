@@ -16,6 +16,7 @@ import logging
 import math
 import random
 from collections.abc import Collection
+from contextlib import suppress
 
 from bkctl.autorecovery.session_guard import SessionGuard
 from bkctl.autorecovery.statistics import WorkerStatistics
@@ -80,7 +81,6 @@ class ReplicationWorker:
         self._next_scan_s = 0.0
         self._news, self._idle = asyncio.Event(), asyncio.Event()
         self._locked: set[LedgerId] = set()  # or maybe locked, where a reply was lost
-        self._still_locked: set[LedgerId] = set()  # no longer worked on, but not yet unlocked
         self._foreign: dict[LedgerId, float] = {}  # locked by others, and since when
         self._writable: set[BookieId] = set()
         self._is_scanned = False  # the queue follows from a scan on the current connection
@@ -101,8 +101,12 @@ class ReplicationWorker:
             await asyncio.sleep(_RETRY_S)
 
     async def _work(self) -> None:
+        # An error may have left locks. They are released before any ledger is taken, because an unlock that
+        # overlaps with a new lock of the same ledger would lose track of that lock.
+        for ledger_id in sorted(self._locked):
+            await self._unlock(ledger_id)
         self._queue.in_progress.clear()
-        self._still_locked, self._is_scanned = set(self._locked), False
+        self._is_scanned = False
         markers, cache = MarkerWatch(self._store), WatchedTree(self._store.tree, lambda _: True)
         try:
             await run_all(
@@ -128,8 +132,6 @@ class ReplicationWorker:
     async def _scan_loop(self, markers: MarkerWatch, cache: WatchedTree) -> None:
         """Keep the queue up to date."""
         while True:
-            for ledger_id in sorted(self._still_locked):
-                await self._unlock(ledger_id)
             if not self._queue.is_empty or await self._is_scan_due(markers, cache):
                 has_changed = await self._notice_bookies()
                 if await self._underreplication.disabled_stat() is not None:
@@ -273,12 +275,6 @@ class ReplicationWorker:
                 markers.doubted.add(ledger_id)
 
     async def _unlock(self, ledger_id: LedgerId) -> None:
-        try:
+        with suppress(NoNodeError):
             await self._underreplication.unlock(ledger_id)
-        except NoNodeError:
-            pass
-        except MetadataStoreError:  # the next scan or the end of the session unlocks it
-            self._still_locked.add(ledger_id)
-            return
-        self._still_locked.discard(ledger_id)
         self._locked.discard(ledger_id)

@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from contextlib import asynccontextmanager
 from typing import Any
 
 import pytest
@@ -10,6 +11,7 @@ from bkctl.autorecovery.auditor.bookie_check import BookieCheck, ledger_bookies
 from bkctl.autorecovery.components import ReplicationComponents
 from bkctl.autorecovery.worker.fragment_replicator import FragmentReplicator
 from bkctl.autorecovery.worker.ledger_replicator import LedgerReplicator
+from bkctl.autorecovery.worker.replication_worker import ReplicationWorker
 from bkctl.autorecovery.worker.throttle import ReplicationThrottle
 from bkctl.client.bookkeeper import BookKeeper
 from bkctl.client.repair.entry_copier import EntryCopier
@@ -20,9 +22,10 @@ from bkctl.operations.bookies.replicate import OnDemandReplicator
 from bkctl.placement.balance import ReplicaMove
 from bkctl.quorum.schedule import RoundRobinSchedule
 from bkctl.replicas.checker import LedgerChecker
+from bkctl.runtime.tasks import cancel
 from bkctl.types import BookieId, EntryId, LedgerId, LedgerMetadata
 from tests.support.polling import TIMEOUT_S
-from tests.unit.client.fake_cluster import FakeCluster, FakePool
+from tests.unit.client.fake_cluster import FakeBookie, FakeCluster, FakePool
 
 B1, B2, B3, B4 = (BookieId(f"b{n}") for n in range(1, 5))
 
@@ -51,6 +54,25 @@ class LockedReplicator(LedgerReplicator):
 def new_ledger_replicator(cluster: FakeCluster, client: BookKeeper, grace_s: float = 0) -> LedgerReplicator:
     audit = BookieCheck(client, LedgerChecker(client, FakePool(cluster.bookies)))
     return LockedReplicator(client, audit, new_fragment_replicator(cluster, client), grace_s=grace_s)
+
+
+@asynccontextmanager
+async def running_worker(cluster, client, **options):
+    replicator = new_ledger_replicator(cluster, client)
+    worker = ReplicationWorker(
+        client.metadata, replicator, "host", failed_s=300, ledgers_at_once=8, **options
+    )
+    task = asyncio.create_task(worker.run())
+    try:
+        yield worker
+        assert not task.done()
+    finally:
+        await cancel([task])
+
+
+async def add_spare(cluster, store):
+    cluster.bookies[B4] = FakeBookie()
+    await store.tree.create(f"{store.root}/available/{B4}")
 
 
 async def lose_bookie(cluster: FakeCluster, client: BookKeeper, bookie_id: BookieId) -> None:

@@ -1,46 +1,24 @@
 """A waiting worker notices each change that gives it work, and obeys its rate limit."""
 
 import asyncio
-from contextlib import asynccontextmanager
 
 import pytest
 
-from bkctl.autorecovery.worker.replication_worker import ReplicationWorker
 from bkctl.formats.maintenance import Reservation
 from bkctl.formats.underreplication import ledger_path
-from bkctl.runtime.tasks import cancel
 from tests.unit.autorecovery.helpers import (
     B1,
     B2,
     B4,
+    add_spare,
     is_marked,
     lose_bookie,
     marked_ledgers,
-    new_ledger_replicator,
+    running_worker,
 )
-from tests.unit.client.fake_cluster import FakeBookie
 
 pytestmark = pytest.mark.instant
 REACTION_S = 2.5
-
-
-@asynccontextmanager
-async def running(cluster, client, **options):
-    replicator = new_ledger_replicator(cluster, client)
-    worker = ReplicationWorker(
-        client.metadata, replicator, "host", failed_s=300, ledgers_at_once=8, **options
-    )
-    task = asyncio.create_task(worker.run())
-    try:
-        yield worker
-        assert not task.done()
-    finally:
-        await cancel([task])
-
-
-async def add_spare(cluster, store):
-    cluster.bookies[B4] = FakeBookie()
-    await store.tree.create(f"{store.root}/available/{B4}")
 
 
 @pytest.mark.slow
@@ -66,7 +44,7 @@ async def test_a_worker_reacts_within_one_poll(cluster, awaited, expires):
                 await marks.lock(ledger_id, "another")
             case "switch":
                 await marks.set_enabled(on=False)
-        async with running(cluster, client):
+        async with running_worker(cluster, client):
             await asyncio.sleep(35)
             if expires:
                 client.metadata.tree.expire_session()
@@ -98,7 +76,7 @@ async def test_a_blocked_ledger_skips_an_attempt_only_if_nothing_has_changed(clu
         await store.maintenance.update(
             lambda _, now_ms: [Reservation(B4, now_ms, now_ms + 10**7, "a", "", "t")]
         )
-        async with running(cluster, client) as worker:
+        async with running_worker(cluster, client) as worker:
             await asyncio.sleep(15)
             assert worker.statistics.ledgers.failed == 1
             match change:
@@ -120,7 +98,7 @@ async def test_a_blocked_ledger_skips_an_attempt_only_if_nothing_has_changed(clu
 async def test_the_task_rate_limit_spaces_out_the_ledgers_also_after_an_idle_period(cluster):
     for _ in range(6):
         await cluster.closed_ledger(1)
-    async with cluster.client() as client, running(cluster, client, ledgers_per_s=0.1) as worker:
+    async with cluster.client() as client, running_worker(cluster, client, ledgers_per_s=0.1) as worker:
         await add_spare(cluster, client.metadata)
         await asyncio.sleep(100)
         await lose_bookie(cluster, client, B1)
