@@ -204,10 +204,11 @@ def next_log_id(log_ids: Iterable[int], compacted_ids: Iterable[int], last_id: i
     """Return the id for a new log. `last_id` is the content of the file `lastId`, or None.
 
     Ids wrap around to 0, so the newest log is also identified as the one before the widest gap. The caller
-    must still skip ids whose file exists.
+    must still skip ids whose file exists. Upstream ignores a `last_id` of 0, and so reuses the id of a
+    deleted first log. If a rollback brought that log back, the index would point into it.
     """
     taken = list(log_ids)
-    recorded = last_id if last_id is not None and last_id > 0 else max(taken, default=-1)
+    recorded = max(taken, default=-1) if last_id is None else last_id
     gap_start, _ = largest_gap([*taken, *compacted_ids])
     return following_log_id(max(recorded, gap_start - 1))
 

@@ -130,6 +130,7 @@ def test_a_log_of_an_earlier_run_is_never_appended_to(tmp_path: Path) -> None:
     [
         ([], None, 0),
         ([], b"5\n", 6),
+        ([], b"0\n", 1),
         (["0.log", "1.log"], None, 2),
         (["0.log", "1.log"], b"", 2),
         (["0.log", "1.log"], b"no number\n", 2),
