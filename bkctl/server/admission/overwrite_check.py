@@ -96,6 +96,7 @@ class HeldAdd:
         store: Completes the add. Returns False if there is no capacity.
         reject: Fails the add.
         current: The store's response to a request that was sent after the add had arrived.
+        differs_from: The stored entry that it conflicts with, in case a disk destroys that during the wait.
         has_asked_peers: Whether the other replicas were compared with the add.
     """
 
@@ -104,6 +105,7 @@ class HeldAdd:
     store: Callable[[], bool]
     reject: Callable[[BookKeeperError], None]
     current: CurrentLedger | None = None
+    differs_from: bytes | None = None
     has_asked_peers: bool = False
 
 
@@ -270,8 +272,9 @@ class OverwriteCheck:
                 if add.entry_id not in loaded:
                     self._load_entries(writer)
                     return False
-                stored = loaded[add.entry_id]
+                stored = loaded[add.entry_id] or add.differs_from
             conflicts = stored is not None and not is_version_of(stored, add.entry, _digester(ledger, add))
+            add.differs_from = stored if conflicts else None
         if conflicts and add.current is None:
             self._read_store(writer)
             return False

@@ -2,7 +2,7 @@
 
 import asyncio
 import errno
-from contextlib import AsyncExitStack, contextmanager
+from contextlib import AsyncExitStack, ExitStack, contextmanager
 from dataclasses import dataclass, replace
 from functools import partial
 from itertools import product
@@ -247,6 +247,30 @@ async def test_a_failed_lookup_replaces_nothing_and_ends_no_writer(tmp_path, cal
         with patch.object(*call, side_effect=OSError(errno.EMFILE, "too many files")):
             assert await add_all(w.wire, entries("new0 new5")) == ["EIO"] * 2
         assert await add_all(w.wire, entries("old4")) == [OK]
+        assert await content(w) == STORED
+
+
+@pytest.mark.parametrize("wait", ["read_store", "confirm"])
+@pytest.mark.parametrize("error", [errno.EIO, errno.ENOENT])
+async def test_a_conflict_stands_if_the_stored_entry_is_destroyed_during_the_wait(tmp_path, wait, error):
+    async with world(tmp_path, **CHECKED) as w:
+        await write_old(w)
+        await move_entries(w, "restart")
+        start_waiting, directory = getattr(OverwriteLookup, wait), w.server.storage.directory_for(7)
+        with ExitStack() as stack:
+
+            def destroy_and_wait(*arguments):
+                stack.enter_context(patch.object(type(directory), "cached_entry", return_value=None))
+                stack.enter_context(
+                    patch.object(EntryLogReader, "read_windows", side_effect=OSError(error, ""))
+                )
+                stack.enter_context(
+                    patch.object(EntryLogReader, "exact_entry", side_effect=OSError(error, ""))
+                )
+                start_waiting(*arguments)
+
+            with patch.object(OverwriteLookup, wait, destroy_and_wait):
+                assert await add_all(w.wire, entries("new0")) == [FENCED]
         assert await content(w) == STORED
 
 
