@@ -49,13 +49,11 @@ class Faults:
         self._interrupted: set[Volume] = set()  # those that have failed in this round
         self._snapshots: dict[Machine, list[Volume]] = {}
         self._logged: dict[tuple[Machine, Ledger], set[int]] = {}  # the entries that a rollback has left
-        self.rolled_back_in_place: set[Machine] = set()  # on the same device, so only a label reveals it
         self._stale: dict[str, Volume] = {}  # the volume that last failed at each mount point, or was removed
         self._mount_points: list[Volume] = []  # uncovered by an unmount
 
     def end_round(self) -> None:
         self.store_restored = False
-        self.rolled_back_in_place.clear()
         for each in (self.failed, self.unreadable, self.outdated, self.unnoticed, self.unscrubbed):
             each.clear()
         self._interrupted, self._snapshots, self._logged, self.renewed = set(), {}, {}, {}
@@ -87,7 +85,7 @@ class Faults:
             return False  # a corrupt journal is another subject; see tests/faults
         self.unscrubbed[machine] += 1
         if field == "sector":
-            file.bad_sectors.add(position // SECTOR_BYTES)
+            self._add_bad_sector(machine, file, position // SECTOR_BYTES)
             file.is_cached = self._chance.random() < 0.3
             self.unreadable.add((machine, machine.directory_of(ledger.ledger_id)))
         elif field in _FIELDS:
@@ -101,6 +99,13 @@ class Faults:
             offsets = range(map_offset, len(file.durable)) if in_map else range(entry_log.FIELDS_END)
             self._flip(file, self._chance.choice(offsets))
         return True
+
+    def _add_bad_sector(self, machine: Machine, file: File, sector: int) -> None:
+        """Make a sector unreadable. The bookie need not keep the unindexed entries that this destroys."""
+        readable = {key: self._in_logs(*key) for key in self._logged if key[0] is machine}
+        file.bad_sectors.add(sector)
+        for key, before in readable.items():
+            self._logged[key] -= before - self._in_logs(*key)
 
     def _flip(self, file: File, offset: int) -> None:
         file.flip(offset, 1 << self._chance.randrange(8))
@@ -192,8 +197,8 @@ class Faults:
             self.failed.add((machine, number))
             mounted = self._mounts[path]
             self._mounts[path] = volume = self._stale.pop(path)
-            if volume is not mounted and volume.device == mounted.device:
-                self.rolled_back_in_place.add(machine)
+            if volume is not mounted and volume.device == mounted.device and machine.process is not None:
+                volume.device = self._mounts.new_device()  # the bookie keeps the covered device in use
             self.unscrubbed[machine] += any(self._is_corrupt(file, ()) for file in volume.files.values())
             if volume.failure is Failure.DEAD and machine.process is None:
                 volume.lose_power(Loss.TAIL)
@@ -262,7 +267,7 @@ class Faults:
 
     def _in_logs(self, machine: Machine, ledger: Ledger) -> set[int]:
         files = self._mounts[machine.paths(machine.directory_of(ledger.ledger_id))[0]].files
-        logs = b"".join(file.data for name, file in files.items() if name.endswith(".log"))
+        logs = b"".join(file.readable() for name, file in files.items() if name.endswith(".log"))
         return {each for each in ledger.owed_by(machine.bookie_id) if ledger.payload(each) in logs}
 
     def deleted_since_rollback(self, machine: Machine, ledger: Ledger) -> set[int]:

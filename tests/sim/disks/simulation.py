@@ -16,7 +16,6 @@ from bkctl.errors import BkctlError, CorruptDataError, NoSuchEntryError
 from bkctl.formats.ledger_identity import MIXED, is_from_metadata
 from bkctl.metadata.store import MetadataStore
 from bkctl.runtime.timestamps import now_ms
-from bkctl.server.directories import labels
 from bkctl.server.start_stop import BookieServer
 from bkctl.types import BookieId, DigestType, EntryId, MetadataState
 from tests.sim.disk import Loss
@@ -606,8 +605,6 @@ class Simulation:
         if not failed and not machine.offline:
             return
         self._expect(f"{machine.name} ends its replacement", lambda: not machine.replacing)
-        if machine in self.faults.rolled_back_in_place:
-            self._sleep(3 * labels.INTERVAL_S)
         machine.check_disks()
         self._expect(
             f"{machine.name} takes its failed directories offline",

@@ -69,6 +69,14 @@ class File(_File):
             raise _error(errno.EIO, path)
         self.bad_sectors -= touched
 
+    def readable(self) -> bytes:
+        """Return the content with zeros for each page with a bad sector, because reads fetch whole pages."""
+        data = self.data[:]
+        for bad in self.bad_sectors:
+            start = bad * SECTOR_BYTES // _PAGE_BYTES * _PAGE_BYTES
+            data[start : start + _PAGE_BYTES] = bytes(_PAGE_BYTES)
+        return bytes(data)
+
     def lose_unsynced(self, loss: Loss, rng: random.Random) -> None:
         if self.unsynced:
             self.data = self.survivor(loss, rng).data
@@ -196,14 +204,17 @@ class Mounts(dict[str, Volume]):
         self._chance = rng
         self._devices = count(1 << 44)  # beyond the numbers of real devices
 
+    def new_device(self) -> int:
+        return next(self._devices)
+
     def mount_empty(self, path: str) -> Volume:
         """Mount a new volume. It also stands for the empty mount point that an unmount uncovers."""
-        self[path] = Volume(path, next(self._devices), self._chance)
+        self[path] = Volume(path, self.new_device(), self._chance)
         return self[path]
 
     def copy_of(self, path: str, loss: Loss = Loss.NOTHING) -> Volume:
         """Return a copy of a volume on a new device."""
-        return self[path].copy(path, next(self._devices), loss)
+        return self[path].copy(path, self.new_device(), loss)
 
     def swap(self, first: str, second: str) -> None:
         """Exchange two volumes that no process uses."""
