@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from bkctl.cli.exit_codes import ExitCode
+from bkctl.cli.options import is_given
 from bkctl.cli.quantities import Quantity
 from bkctl.cli.traits import traits_of
 
@@ -44,7 +45,7 @@ class _Command:
 
             append = partial(append_in_new_session, self.uri, None)
             call = " ".join([self.name, *_words(self.context)])
-            reason = self.context.params["reason"] if _is_given(self.context, "reason") else ""
+            reason = self.context.params["reason"] if is_given(self.context, "reason") else ""
             self.record = OperationRecord(append, self.name, call, reason)
 
 
@@ -121,13 +122,6 @@ def _names(context: click.Context) -> list[str]:
     return [] if context.parent is None else [*_names(context.parent), context.info_name or ""]
 
 
-def _is_given(context: click.Context, name: str) -> bool:
-    return (
-        name in context.params
-        and context.get_parameter_source(name) is click.core.ParameterSource.COMMANDLINE
-    )
-
-
 def _words(context: click.Context) -> Iterator[str]:
     """Yield the command's own arguments. They come from the parser, so no spelling can disguise a secret."""
     from bkctl.operations.audit import describe_value
@@ -135,7 +129,7 @@ def _words(context: click.Context) -> Iterator[str]:
     for parameter in context.command.params:
         name = parameter.name or ""
         # Global options and aliases have no value of their own, even if they share a parameter's name.
-        if name == "reason" or not parameter.expose_value or not _is_given(context, name):
+        if name == "reason" or not parameter.expose_value or not is_given(context, name):
             continue
         value = context.params[name]
         if isinstance(parameter, click.Option):

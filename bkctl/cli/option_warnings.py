@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 import click
 
 from bkctl.cli import confirm
-from bkctl.cli.options import global_options
+from bkctl.cli.options import global_options, is_given
 from bkctl.errors import BadInputError
 from bkctl.runtime.log_format import message_line
 from bkctl.runtime.text import one_line
@@ -56,9 +56,7 @@ def given_options() -> frozenset[str]:
     return global_options().given.union(
         name_of(parameter)
         for parameter in context.command.params
-        if parameter.expose_value
-        and context.get_parameter_source(str(parameter.name)) is click.core.ParameterSource.COMMANDLINE
-        and context.params[str(parameter.name)] not in (None, (), [])
+        if parameter.expose_value and is_given(context, str(parameter.name))
     )
 
 

@@ -99,6 +99,15 @@ def global_options() -> GlobalOptions:
     return options
 
 
+def is_given(context: click.Context, name: str) -> bool:
+    """Return whether the command line has a value for this parameter.
+
+    The value is checked too, because click 8.2 reports an omitted list of arguments as given.
+    """
+    source = context.get_parameter_source(name)
+    return source is click.core.ParameterSource.COMMANDLINE and context.params.get(name) not in (None, (), [])
+
+
 def command_line() -> str:
     """Return the current command line, which labels its undo records."""
     import shlex
