@@ -2,7 +2,7 @@
 INTEROP_WORKERS ?= 2 # fewer than WORKERS, because each one runs several JVMs
 CORE := tests/unit/formats tests/unit/wire tests/unit/quorum tests/golden
 # The default tier, and the tests that are in the system tier only because they are slow.
-WITHOUT_TOOLS := --tier default,system -m 'not system and not zookeeper' --ignore tests/integration
+WITHOUT_TOOLS := --tier default,system -m 'not system and not zookeeper' --deselect tests/integration
 SANITIZED := build/sanitizers/_loops.abi3.so
 RACE_CHECKED := build/races/_loops.abi3.so
 THREADED := $(addprefix tests/unit/,native/test_outbox.py server/test_journal_callbacks.py \
@@ -60,9 +60,11 @@ $(RACE_CHECKED): $(NATIVE_SOURCES) tools/make/suites.mk $(READY)
 	@mkdir -p $(@D)
 	CC=gcc CFLAGS="-O1 -g -fsanitize=thread" $(BIN)/python hatch_build.py $@
 
+# Two tests need the locked versions: grpcio-tools requires a newer grpcio, and the budgets of calls depend on
+# when uvloop sends a response.
 lowest: $(VENV)-lowest/.ready native ## the tests that need no tools, with the oldest dependencies that pyproject.toml allows
 	$(VENV)-lowest/bin/python -m pytest $(PARALLEL) $(WORKERS) $(WITHOUT_TOOLS) \
-	  -k 'not generating_again_gives_the_committed_bytes' # these need grpcio-tools, which needs a newer grpcio
+	  -k 'not generating_again_gives_the_committed_bytes and not exceeds_its_budget'
 
 lowest-short: needs-lowest-short $(VENV)-lowest/.ready native ## a few tests of each dependency in its oldest version; see tools/lowest_selection.py
 	tests=$$($(BIN)/python -m tools.lowest_selection) && $(VENV)-lowest/bin/python -m pytest $(SERIAL) $$tests
