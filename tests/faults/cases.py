@@ -163,7 +163,7 @@ SECTIONS = {
         ),
         "F86": (
             "A second writer gets the id of an existing ledger",
-            "It cannot replace the stored entries, and fails as if it were fenced; see"
+            "Its adds replace no intact entry, and it fails as if it were fenced; see"
             " [A second writer](admin/older-metadata.md#a-second-writer).",
         ),
         "F84": (
