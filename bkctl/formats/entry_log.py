@@ -71,6 +71,7 @@ assert ENTRY_HEAD.size == SIZE_BYTES + ENTRY_BYTES_MIN
 assert MAP_HEAD.size == 24
 
 _NAME = re.compile(r"([0-9a-f]{1,8})\.log")
+_YEAR_2026_S = 1_767_225_600
 _COMPACTED_NAME = re.compile(r"([0-9a-f]{1,8})\.log\.[0-9a-f]{1,8}\.compacted")
 _NOT_ZERO = re.compile(rb"[^\0]")
 _SCAN_WINDOW_BYTES = 1 << 20
@@ -211,6 +212,14 @@ def next_log_id(log_ids: Iterable[int], compacted_ids: Iterable[int], last_id: i
     recorded = max(taken, default=-1) if last_id is None else last_id
     gap_start, _ = largest_gap([*taken, *compacted_ids])
     return following_log_id(max(recorded, gap_start - 1))
+
+
+def log_id_at(time_ms: int) -> int:
+    """Return an id that no directory has reached at this time, if it creates at most one log in a second.
+
+    The id counts the seconds since 2026. Even a wrong clock leaves half of the ids before they wrap around.
+    """
+    return min(max(0, time_ms // 1000 - _YEAR_2026_S), LOG_ID_MAX // 2)
 
 
 def following_log_id(log_id: int) -> int:

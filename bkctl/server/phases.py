@@ -22,7 +22,7 @@ from bkctl.metadata.store import MetadataStore
 from bkctl.server.directories.corrupt_indexes import open_storage
 from bkctl.server.directories.directory_set import DirectorySet
 from bkctl.server.directories.labels import LabelWriter
-from bkctl.server.directories.reused_ids import StaleLedgers
+from bkctl.server.directories.reused_ids import StaleLedgers, skip_used_log_ids
 from bkctl.server.directories.slot import DiskAccess
 from bkctl.server.directories.startup import (
     StartPlan,
@@ -181,6 +181,9 @@ async def open_disks(context: BookieContext, checked: CheckedDisks) -> OpenDisks
 
 def _open_directories(context: BookieContext, checked: CheckedDisks) -> DirectorySet:
     settings, environment = context.settings, context.environment
+    for number, path in enumerate(settings.ledger_directories):
+        if checked.validation.known and Path(path, "current") in checked.lost:
+            skip_used_log_ids(settings, number, environment.fs)
     storage = environment.new_storage(storage_settings(settings, context.budget))
     storage.devices.cpu_limit = environment.cpu_limit()
     record = open_storage(storage, settings, checked.plan.record, checked.lost)

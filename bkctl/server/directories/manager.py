@@ -19,6 +19,7 @@ from bkctl.server.directories.directory_set import DirectorySet
 from bkctl.server.directories.isolation import FailureIsolation
 from bkctl.server.directories.labels import LabelWriter
 from bkctl.server.directories.markers import ReplicaMarkers
+from bkctl.server.directories.reused_ids import skip_used_log_ids
 from bkctl.server.directories.slot import DirectorySlot, SlotState
 from bkctl.server.directories.startup import check_position, without_offline
 from bkctl.server.identity import check_separate_disks, current_directories
@@ -210,6 +211,7 @@ class DirectoryManager:
             await check()  # again, because a disk may have been detached before it was pinned
             if not keep_data:
                 await slot.start(self._mark_unchecked, slot)
+            await slot.start(skip_used_log_ids, self._settings, slot.number, self._fs)
             directory = await run_in(thread, storage.open_directory, slot.number, on_cancel=Cancel.ABANDON)
             await self._fill(slot, directory, entry, keep_data)
             await self._directories.join(

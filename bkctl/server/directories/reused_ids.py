@@ -8,14 +8,17 @@ import logging
 from array import array
 from collections.abc import Iterator, Mapping, Sequence
 from concurrent.futures import Executor
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
+from bkctl.config.bookie import BookieSettings
 from bkctl.errors import BookieStartError
 from bkctl.formats.directory_label import Role
 from bkctl.formats.journal import JournalRecord, RecordKind
 from bkctl.formats.ledger_identity import ANY_NODE, MIXED, NO_NODE, Cutoff, is_from_metadata, is_stored_ledger
 from bkctl.runtime.timestamps import now_ms
+from bkctl.server.directories.probe import paths_of
 from bkctl.server.directories.retention import RetainedLedger
 from bkctl.server.directories.startup import StartPlan
 from bkctl.server.gc.replica_check import held_entries
@@ -23,6 +26,7 @@ from bkctl.server.integrity.preboot_check import read_all_ledgers
 from bkctl.server.rollback.retained import RetainedLedgers
 from bkctl.server.store_guard import StoreGuard
 from bkctl.storage.directory_storage import DirectoryStorage
+from bkctl.storage.entry_log_writer import forget_last_id
 from bkctl.storage.fs import Fs
 from bkctl.storage.ledger_ids import ascending_ids
 from bkctl.storage.ledger_storage import LedgerStorage
@@ -34,6 +38,18 @@ log = logging.getLogger(__name__)
 
 _REUSED = "the id of ledger %d may have been reused: its old entries are retained, not served"
 _LABEL_DELAY_MS = 30_000  # three intervals of `labels`
+
+
+def skip_used_log_ids(settings: BookieSettings, number: int, fs: Fs) -> None:
+    """Keep a ledger disk that may replace another one, or a later state of itself, from using its log ids.
+
+    If that other disk returned, a separate index would point into its logs. A read checks only the ids in a
+    record, so it could return an entry of a deleted ledger whose id was reused. Blocks.
+    """
+    ledgers, *separate_index = paths_of(settings, number)
+    if separate_index:
+        with suppress(OSError):  # the directory's other writes decide whether a full or failing disk serves
+            forget_last_id(Path(ledgers, "current"), fs)
 
 
 def last_in_service_ms(fs: Fs, current: Path) -> int:

@@ -1,6 +1,7 @@
 """Writing, reading and scanning entry logs; broken bytes give one clear error."""
 
 from collections.abc import Iterator, Sequence
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
@@ -132,8 +133,9 @@ def test_a_log_of_an_earlier_run_is_never_appended_to(tmp_path: Path) -> None:
         ([], b"5\n", 6),
         ([], b"0\n", 1),
         (["0.log", "1.log"], None, 2),
-        (["0.log", "1.log"], b"", 2),
-        (["0.log", "1.log"], b"no number\n", 2),
+        (["0.log", "1.log"], b"", 61),
+        ([], b"no number\n", 61),
+        (["ff.log"], b"", 0x100),
         (["0.log", "1.log"], b"7\n", 8),
         (["0.log"], b"0\n", 1),
         (["5.log"], b"3\n", 6),
@@ -145,8 +147,10 @@ def test_a_log_of_an_earlier_run_is_never_appended_to(tmp_path: Path) -> None:
     ],
 )
 def test_the_id_of_a_new_log_follows_from_last_id_and_the_existing_files(
-    tmp_path: Path, files: list[str], last_id: bytes | None, next_id: int
+    tmp_path: Path, monkeypatch, files: list[str], last_id: bytes | None, next_id: int
 ) -> None:
+    now = datetime(2026, 1, 1, 0, 1, tzinfo=UTC)
+    monkeypatch.setattr("bkctl.storage.entry_log_writer.now_ms", lambda: int(now.timestamp() * 1000))
     for name in files:
         (tmp_path / name).touch()
     if last_id is not None:

@@ -377,6 +377,39 @@ async def test_a_snapshot_does_not_revive_a_deleted_ledger_whose_id_was_reused(
             assert [(await wire.ask(read(ledger_id, 0))).rc for ledger_id in (6, 7)] == [0, UNKNOWN]
 
 
+@pytest.mark.fault("F54")
+@pytest.mark.parametrize("disks", ["snapshot", "empty"])
+@pytest.mark.parametrize("when", ["start", "running"])
+async def test_a_ledger_disk_with_a_separate_index_uses_no_log_id_of_its_predecessor(tmp_path, disks, when):
+    site, names = six_volumes(tmp_path), ("disk-1", "index-1")
+
+    def log_names():
+        return {path.name for path in (tmp_path / "disk-1/current").glob("*.log")}
+
+    def change_disks():
+        roll_back(tmp_path, names)
+        for name in names if disks == "empty" else ():
+            shutil.rmtree(tmp_path / name / "current")
+
+    await write(site)
+    snapshot(tmp_path, names)
+    await write(site, 1)
+    assert log_names() == {"0.log"}
+    if when == "start":
+        change_disks()
+    async with site.bookie(**ACCEPT_EMPTY) as server:
+        if when == "running":
+            site.fs.dead.add("disk-1")
+            await server.isolation.isolate_failures()
+            await eventually_async(lambda: server.directories.statuses[1].released)
+            site.fs.dead.clear()
+            change_disks()
+            await server.directory_manager.bring_online(1, keep_data=disks == "snapshot")
+    await write(site, 3)  # after a restart, which finds nothing wrong with the disks
+    assert log_names()
+    assert "0.log" not in log_names()
+
+
 @pytest.mark.parametrize(
     ("change", "message"),
     [("fails", "disk-0.*check the disk and its mount"), ("is swapped", "disk-0 .* replaced during startup")],
