@@ -1,10 +1,21 @@
 """Protects an existing cluster with a password of ZooKeeper, as docs/admin/security.md describes."""
 
+from contextlib import closing
+
 import pytest
 
 from tests.support.cluster import Cluster
+from tests.support.zookeeper_server import ZooKeeperServer
 
 pytestmark = pytest.mark.zookeeper
+
+
+@pytest.fixture
+def zookeeper_server():
+    """A server of its own, because `pulsar orphans` fails beside a top-level node that it cannot list."""
+    with closing(ZooKeeperServer()) as server:
+        server.start()
+        yield server
 
 
 def test_a_restore_with_a_password_keeps_the_data_and_denies_other_clients(bkctl, zookeeper_server, tmp_path):
