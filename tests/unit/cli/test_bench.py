@@ -31,6 +31,8 @@ from bkctl.runtime.histogram import Histogram
 from tests.unit.cli.conftest import Bkctl
 from tests.unit.cli.results import items
 
+pytestmark = pytest.mark.slow
+
 MS = 1_000_000
 
 

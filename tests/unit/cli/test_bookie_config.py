@@ -16,6 +16,8 @@ from tests.unit.cli.conftest import Bkctl
 from tests.unit.cli.json_output import items
 from tests.unit.cli.threaded_bookie import ThreadedBookie
 
+pytestmark = pytest.mark.slow
+
 FILE = """# the cluster
 metadataServiceUri = zk://b1:2181/ledgers
 journalDirectories=/data/journal

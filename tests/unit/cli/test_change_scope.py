@@ -8,6 +8,8 @@ import pytest
 from bkctl.operations import BlockingBookKeeperAdmin
 from bkctl.runtime import change_scope
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def labels(uri, monkeypatch):

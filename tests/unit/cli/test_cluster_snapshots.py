@@ -21,6 +21,8 @@ from tests.unit.cli.health_fixtures import cluster
 from tests.unit.cli.results import items_of_kind
 from tests.unit.monitoring.fake_source import GIB, START_MS, TIB, FakeClock, FakeSource, bookie_id, ledger
 
+pytestmark = pytest.mark.slow
+
 __all__ = ["cluster"]  # fixtures
 
 ONE, TWO, THREE = bookie_id(0), bookie_id(1), bookie_id(2)

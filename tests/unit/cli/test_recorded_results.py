@@ -12,6 +12,8 @@ from bkctl.operations.bookies import evacuation
 from tests.commands import states
 from tests.unit.cli.changing_fixtures import cluster
 
+pytestmark = pytest.mark.slow
+
 __all__ = ["cluster"]
 
 

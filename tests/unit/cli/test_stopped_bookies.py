@@ -13,6 +13,8 @@ from bkctl.localcluster.state import BookieState, ClusterState, ProcessIdentity,
 from bkctl.types import BookieId, EntryId, LedgerId, LedgerMetadata, Segment
 from tests.unit.cli.metadata_fixtures import in_store
 
+pytestmark = pytest.mark.slow
+
 LOCAL = "127.0.0.1:10001"
 
 

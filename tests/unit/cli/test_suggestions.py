@@ -18,7 +18,7 @@ from bkctl.runtime import advice
 from bkctl.runtime.advice import Addressee, Command, addressing, readdress
 from bkctl.streams.namespace import LogNamespace
 
-pytestmark = pytest.mark.usefixtures("addressed_advice")
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("addressed_advice")]
 
 PROD = Addressee(("-C", "prod"), ("-C", "prod"))
 FILE = Addressee(("-c", "b.conf"), ("-u", "zk://a/l"))

@@ -16,6 +16,8 @@ from bkctl.types import LedgerId, MetadataState
 from tests.unit.cli.health_fixtures import ONE, TWO, cluster, lose
 from tests.unit.monitoring.fake_source import START_MS, FakeSource, bookie_id, ledger
 
+pytestmark = pytest.mark.slow
+
 __all__ = ["cluster"]
 
 THREE = bookie_id(2)

@@ -11,6 +11,8 @@ from tests.support.polling import eventually_async
 from tests.support.small_disks import MIB, SMALL_RESERVES, small_disks
 from tests.unit.server.directories.helpers import Site
 
+pytestmark = pytest.mark.slow
+
 ENABLED = {"persistBookieStatusEnabled": "true"}
 
 

@@ -19,6 +19,8 @@ from tests.support.ledger_directory import KEY, Disk
 from tests.support.packing import pack_entries
 from tests.unit.server.scrub.cluster import BadSectorFs
 
+pytestmark = pytest.mark.slow
+
 LIVE, DELETED, UNKNOWN = 1, 2, 3
 LOG_ID = 0
 DIGESTS = pytest.mark.parametrize("digest", [DigestType.CRC32C, DigestType.MAC])

@@ -16,6 +16,8 @@ from bkctl.tui.app import TopApp
 from bkctl.tui.transcript import Transcript
 from tests.unit.tui.stage import StillFeed, play, still
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.parametrize(
     ("context", "name"),

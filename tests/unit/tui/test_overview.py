@@ -16,6 +16,8 @@ from tests.unit.monitoring.fake_source import bookie_id
 from tests.unit.tui.recorded import FILLS_AT, VICTIM
 from tests.unit.tui.stage import Stage, StillFeed, later, play, replayed, still
 
+pytestmark = pytest.mark.slow
+
 RED, LOST = PALETTES[0].error, bookie_id(VICTIM)
 
 

@@ -13,7 +13,7 @@ from bkctl.errors import NoSuchLedgerOnMetadataServerError
 from tests.support.narrow_link import Direction, DistantCluster
 from tests.support.transfers import copy, export, export_inline, prepare, read, read_singly, recover, verify
 
-pytestmark = pytest.mark.instant
+pytestmark = [pytest.mark.slow, pytest.mark.instant]
 
 SMALL, LARGE = 4_000, 5_000_000
 TRANSFERS = {each.__name__: each for each in (read, read_singly, export, verify, recover, copy)}

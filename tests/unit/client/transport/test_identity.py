@@ -22,7 +22,7 @@ from tests.support.polling import eventually_async
 from tests.unit.client.fake_bookie import serving
 from tests.unit.server.auth_helpers import with_logins
 
-pytestmark = pytest.mark.fault("F70")
+pytestmark = [pytest.mark.slow, pytest.mark.fault("F70")]
 
 OWN, OTHER = BookieId("bookie-1"), BookieId("bookie-2")
 REQUESTS = {

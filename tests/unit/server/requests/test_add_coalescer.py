@@ -27,6 +27,8 @@ from tests.support.embedded_bookie import KEY, Wire, add, entry, fence, read, ru
 from tests.support.polling import eventually_async
 from tests.unit.server.auth_helpers import client_keys, pool_to
 
+pytestmark = pytest.mark.slow
+
 
 class Coalescing:
     """Controls the coalescer of a bookie, and stands in for its policy and its clock."""

@@ -23,9 +23,12 @@ from tests.support.ledger_directory import Disk, entry_of
 from tests.support.open_files import open_files
 from tests.support.polling import TIMEOUT_S, eventually, eventually_async
 
-pytestmark = pytest.mark.skipif(
-    not hasattr(native.compiled, "prepare_fetch"), reason="compiled jobs need the C extension and Linux"
-)
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.skipif(
+        not hasattr(native.compiled, "prepare_fetch"), reason="compiled jobs need the C extension and Linux"
+    ),
+]
 
 MIB = 1 << 20
 ENTRY_IDS = [*range(6), *range(185, 200)]

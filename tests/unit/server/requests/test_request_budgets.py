@@ -24,7 +24,10 @@ from bkctl.types import LedgerMetadata, MetadataState, Segment
 from tests.support.call_counts import counted_calls
 from tests.support.embedded_bookie import KEY, Wire, entry, running_bookie
 
-pytestmark = pytest.mark.skipif(extension.Outbox is None, reason="needs the C extension, on Linux")
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.skipif(extension.Outbox is None, reason="needs the C extension, on Linux"),
+]
 
 REPETITIONS = 15
 
