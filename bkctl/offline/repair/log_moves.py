@@ -25,7 +25,7 @@ from bkctl.offline.entry_logs import LogFile, entries, log_files, read_ledgers_m
 from bkctl.offline.files import open_read_only
 from bkctl.runtime.advice import Command
 from bkctl.storage.entry_log import SIZE_BYTES_MAX, log_ids
-from bkctl.storage.entry_log_writer import EntryLogWriter
+from bkctl.storage.entry_log_writer import EntryLogWriter, first_free_id
 from bkctl.storage.fs import Fs, OsFs, write_file
 from bkctl.storage.index import LocationsIndex
 from bkctl.storage.index.keys import KEY
@@ -170,8 +170,9 @@ def new_ids(directories: Sequence[Path]) -> list[dict[int, int]]:
 
 
 def last_log_id(directories: Sequence[Path], renamed: Sequence[Mapping[int, int]] = ()) -> int:
-    """Return the highest log id, including new ones. Raises RefusedError if too few ids remain."""
+    """Return the highest log id, including new and deleted logs. Raises RefusedError if too few remain."""
     ids = [log_id for directory in directories for log_id in log_ids(directory, OsFs())]
+    ids += [first_free_id(directory, OsFs()) - 1 for directory in directories]
     last_id = max([0, *ids, *(log_id for names in renamed for log_id in names.values())])
     if last_id > fmt.LOG_ID_MAX - _IDS_LEFT:
         raise RefusedError(f"there are too few free ids for new entry logs after {last_id:x}.log")

@@ -11,6 +11,7 @@ from bkctl.offline.directories import BookieDirectories
 from bkctl.offline.entry_logs import entries, log_files
 from bkctl.offline.indexes import entry_of, find_indexes
 from bkctl.offline.repair.storage_conversion import convert_storage, plan
+from bkctl.storage.entry_log_writer import first_free_id
 from bkctl.storage.fs import OsFs
 from bkctl.types import BookieId
 from tests.unit.offline.sample_files import entries_of, log_bytes
@@ -75,6 +76,14 @@ def test_entries_follow_their_ledgers_there_and_back(interleaved: BookieDirector
     assert {(directory / "lastId").read_text() for directory in interleaved.ledgers} == {"9\n"}
     converted(interleaved, "T3")
     assert stored(interleaved) == before
+
+
+@pytest.mark.parametrize(("last_id", "free_id_min"), [("ff\n", 0x100), ("", 1_000_000)])
+def test_a_conversion_frees_no_id_of_a_deleted_log(interleaved, last_id, free_id_min) -> None:
+    for stamp in ("T1", "T2"):  # in both directions
+        (interleaved.ledgers[1] / "lastId").write_text(last_id)
+        converted(interleaved, stamp)
+        assert first_free_id(interleaved.ledgers[1], OsFs()) >= free_id_min
 
 
 def test_logs_that_no_such_storage_leaves_are_refused(interleaved: BookieDirectories) -> None:
