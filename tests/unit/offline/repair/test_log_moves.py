@@ -78,8 +78,9 @@ def test_entries_follow_their_ledgers_there_and_back(interleaved: BookieDirector
     assert stored(interleaved) == before
 
 
-@pytest.mark.parametrize(("last_id", "free_id_min"), [("ff\n", 0x100), ("", 1_000_000)])
-def test_a_conversion_frees_no_id_of_a_deleted_log(interleaved, last_id, free_id_min) -> None:
+@pytest.mark.parametrize(("last_id", "free_id_min"), [("ff\n", 0x100), ("", 30_000_000)])
+def test_a_conversion_frees_no_id_of_a_deleted_log(interleaved, monkeypatch, last_id, free_id_min) -> None:
+    monkeypatch.setattr("bkctl.storage.entry_log_writer.now_ms", lambda: 1_800_000_000_000)  # in 2027
     for stamp in ("T1", "T2"):  # in both directions
         (interleaved.ledgers[1] / "lastId").write_text(last_id)
         converted(interleaved, stamp)
