@@ -83,10 +83,10 @@ class MaintenanceRequest:
             if not found.is_maintenance:
                 raise ConflictError(describe_conflict(found))
             if not self.extend:
+                extend = Command("bookie maintenance start --extend", found.bookie_id)
                 raise ConflictError(
                     f"{found.holder} has already put bookie {found.bookie_id} into maintenance until "
-                    f"{iso_time(found.until_ms)}; '{Command('bookie maintenance start --extend')}' changes "
-                    "the expiry, and 'stop' ends it"
+                    f"{iso_time(found.until_ms)}; '{extend}' changes the expiry, and 'stop' ends it"
                 )
         return others
 
