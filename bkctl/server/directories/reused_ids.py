@@ -8,7 +8,6 @@ import logging
 from array import array
 from collections.abc import Iterator, Mapping, Sequence
 from concurrent.futures import Executor
-from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -48,8 +47,14 @@ def skip_used_log_ids(settings: BookieSettings, number: int, fs: Fs) -> None:
     """
     ledgers, *separate_index = paths_of(settings, number)
     if separate_index:
-        with suppress(OSError):  # the directory's other writes decide whether a full or failing disk serves
+        try:
             forget_last_id(Path(ledgers, "current"), fs)
+        except OSError as error:  # the directory's other writes decide whether a full or failing disk serves
+            log.warning(
+                "%s may reuse entry log ids, so do not mount its earlier disk or a snapshot again: %s",
+                ledgers,
+                error,
+            )
 
 
 def last_in_service_ms(fs: Fs, current: Path) -> int:

@@ -9,7 +9,7 @@ from contextlib import AsyncExitStack, suppress
 from copy import deepcopy
 from itertools import combinations, count
 from pathlib import Path
-from unittest.mock import AsyncMock, patch
+from unittest.mock import AsyncMock, Mock, patch
 
 import pytest
 
@@ -408,6 +408,18 @@ async def test_a_ledger_disk_with_a_separate_index_uses_no_log_id_of_its_predece
     await write(site, 3)  # after a restart, which finds nothing wrong with the disks
     assert log_names()
     assert "0.log" not in log_names()
+
+
+async def test_a_bookie_that_cannot_skip_used_log_ids_warns_and_serves(tmp_path, monkeypatch, caplog):
+    site, names = six_volumes(tmp_path), ("disk-1", "index-1")
+    await write(site)
+    snapshot(tmp_path, names)
+    await write(site, 1)
+    roll_back(tmp_path, names)
+    failure = Mock(side_effect=OSError("no space"))
+    monkeypatch.setattr("bkctl.server.directories.reused_ids.forget_last_id", failure)
+    await write(site, 3)
+    assert "disk-1 may reuse entry log ids" in caplog.text
 
 
 @pytest.mark.parametrize(
