@@ -47,8 +47,6 @@ _HEADROOM_PER_COLLECTION = 1 / 3  # the share that adds may use before deleted l
 _IDLE_FACTOR = 10  # an early search waits this multiple of the last one's duration, to spare the store
 _URGENT_IDLE_FACTOR = 3
 
-_KEPT_FROM_BURST = 0.75  # the share of the last free space that adds cannot take within one disk check
-
 # The bytes that may be copied to free one, if there is as much garbage as headroom. Once the deletions have
 # paused, a further wait saves nothing, and a repair may need the space.
 _COPY_COST, _SETTLED_COPY_COST = 2, 32
@@ -377,13 +375,10 @@ def add_bytes_max(disk: Disk, imminent_bytes: float, unflushed_bytes: int = 0) -
     """Return how much adds may take until the next check of a disk on which space is expected to return.
 
     They leave space for the unflushed entries, and for what compactions, journals and a replay need briefly.
-    A slow load gains nothing from waiting, so the latter need not exceed `imminent_bytes`, which the adds of
-    the next seconds would take. Even then, adds get only a part of it per check, because a burst after a
-    start or an idle time is measured only by the next one.
+    A slow load gains nothing from waiting, so the latter is at most `imminent_bytes`, which the adds of the
+    next seconds would take.
     """
     if disk.is_full:
         return math.inf
-    spare_bytes = disk.usable_bytes - disk.floor_bytes - unflushed_bytes
-    wanted_bytes = max(imminent_bytes, _KEPT_FROM_BURST * spare_bytes)
-    kept_bytes = min(max(disk.working_bytes, disk.journal_kept_bytes), wanted_bytes)
-    return (spare_bytes - kept_bytes) / 2  # a journal may store them a second time
+    kept_bytes = unflushed_bytes + min(max(disk.working_bytes, disk.journal_kept_bytes), imminent_bytes)
+    return (disk.usable_bytes - disk.floor_bytes - kept_bytes) / 2  # a journal may store them a second time

@@ -109,14 +109,3 @@ def test_a_full_volume_keeps_its_rate_with_few_copies(live_share, copies_max):
         volume.compact()
     assert volume.added_bytes > 0.95 * due_bytes
     assert volume.copied_bytes / volume.added_bytes < copies_max
-
-
-@pytest.mark.parametrize("seed", range(3))
-def test_a_burst_before_the_rate_is_known_leaves_space_for_a_compaction(seed):
-    volume = Volume(seed)
-    while (bytes_max := planner.add_bytes_max(volume.disk, 6 * ADDED_BYTES_PER_S)) > MIB:
-        volume.add(min(bytes_max, 4 * MIB))
-        volume.expire(0.8)
-    volume.add(2 * planner.add_bytes_max(volume.disk, imminent_bytes=0))  # the journal stores them too
-    volume.compact()  # fails if its output makes the bookie read-only
-    assert volume.copied_bytes
