@@ -147,9 +147,13 @@ class Backpressure:
             journal.append((), _nothing)  # the journal thread may have missed that a peer is waiting
         if writer_bytes and directory in self._allowed_bytes:
             self._allowed_bytes[directory] -= writer_bytes
-            if self._allowed_bytes[directory] < 0:
-                self._short.add(directory)
-                self._space_wait.pause(peer)
+            self.wait_for_space(peer, directory)
+
+    def wait_for_space(self, peer: Peer, directory: DirectoryStorage, held_bytes: int = 0) -> None:
+        """Pause a peer if its directory's allowance is used up, or will be once `held_bytes` are stored."""
+        if self._allowed_bytes.get(directory, math.inf) < held_bytes:
+            self._short.add(directory)
+            self._space_wait.pause(peer)
 
     def limit_adds(self, sizes: Mapping[DirectoryStorage, float]) -> None:
         """Let peers wait for space once a directory has received so many more bytes, until the next call."""

@@ -212,6 +212,25 @@ async def test_a_ledger_that_is_closed_meanwhile_gets_its_replica_though_its_wri
         assert (await wire.ask(read(7, 0))).entry == entry(7, 0)
 
 
+@pytest.mark.parametrize(("allowed_bytes", "held_entries"), [(2500, 1), (1 << 20, 20)])
+async def test_held_adds_wait_for_space_before_they_are_stored(
+    tmp_path, monkeypatch, allowed_bytes, held_entries
+):
+    async with cluster(tmp_path) as c:
+        await c.make(7)
+        store, backpressure = SlowStore(c, monkeypatch), c.server.bookie.backpressure
+        backpressure.limit_adds({c.server.storage.directories[0]: allowed_bytes})
+        for entry_id in range(20):
+            c.wire.send(add(7, entry_id, bytes(3000)).encode())
+            await asyncio.sleep(0.001)
+        assert backpressure.blocked_writers == (held_entries < 20)
+        store.go_on.set()
+        await asyncio.sleep(0.01)
+        assert c.server.bookie.received_adds == held_entries
+        backpressure.limit_adds({})
+        assert [v2.decode_response(await c.wire.frame()).rc for _ in range(20)] == [0] * 20
+
+
 @pytest.mark.fault("F39")
 async def test_a_wrong_password_adds_nothing_to_a_ledger_that_is_unknown_here(
     tmp_path: Path,
