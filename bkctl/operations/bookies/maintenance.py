@@ -16,7 +16,7 @@ from bkctl.operations.bookies.stop_check import REASONS, StopCheck, StopRules, c
 from bkctl.operations.progress import ProgressCallback, notify
 from bkctl.runtime.advice import Command
 from bkctl.runtime.tasks import together
-from bkctl.runtime.text import count_of, format_span
+from bkctl.runtime.text import count_of
 from bkctl.runtime.timestamps import iso_time
 from bkctl.types import BookieId
 
@@ -83,11 +83,9 @@ class MaintenanceRequest:
             if not found.is_maintenance:
                 raise ConflictError(describe_conflict(found))
             if not self.extend:
-                duration = format_span(self.duration_s * 1000)
-                extend = Command("bookie maintenance start --extend --for", duration, found.bookie_id)
                 raise ConflictError(
                     f"{found.holder} has already put bookie {found.bookie_id} into maintenance until "
-                    f"{iso_time(found.until_ms)}; '{extend}' changes the expiry, and 'stop' ends it"
+                    f"{iso_time(found.until_ms)}; repeat this request with --extend to change the expiry"
                 )
         return others
 
