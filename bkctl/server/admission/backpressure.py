@@ -6,6 +6,7 @@ their adds need no check of the limits; see `requests.add_intake`.
 """
 
 import math
+from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 
@@ -79,6 +80,7 @@ class Backpressure:
         self._callbacks: list[Callable[[], None]] = []
         self._allowed_bytes: dict[DirectoryStorage, float] = {}  # what writers may still add
         self._granted_bytes: dict[DirectoryStorage, int] = {}
+        self._held_bytes: Counter[int] = Counter()  # by number, because a directory can be reopened
         self._short: set[DirectoryStorage] = set()  # whose writers have been paused for space
 
     @property
@@ -147,11 +149,23 @@ class Backpressure:
             journal.append((), _nothing)  # the journal thread may have missed that a peer is waiting
         if writer_bytes and directory in self._allowed_bytes:
             self._allowed_bytes[directory] -= writer_bytes
-            self.wait_for_space(peer, directory)
+            self._wait_for_space(peer, directory, 0)
 
-    def wait_for_space(self, peer: Peer, directory: DirectoryStorage, held_bytes: int = 0) -> None:
-        """Pause a peer if its directory's allowance is used up, or will be once `held_bytes` are stored."""
-        if self._allowed_bytes.get(directory, math.inf) < held_bytes:
+    def note_held(self, peer: Peer, ledger_id: int, size_bytes: int) -> None:
+        """Count adds that wait for the fence check, and pause the peer if they exceed the disk's allowance.
+
+        A later pause would not stop them, because they have already been read from the connection.
+        """
+        number = ledger_id % len(self._storage.directories)
+        self._held_bytes[number] += size_bytes
+        self._wait_for_space(peer, self._storage.directories[number], self._held_bytes[number])
+
+    def note_released(self, ledger_id: int, size_bytes: int) -> None:
+        """Stop counting the adds of a `note_held`, because their fence check has ended."""
+        self._held_bytes[ledger_id % len(self._storage.directories)] -= size_bytes
+
+    def _wait_for_space(self, peer: Peer, directory: DirectoryStorage, needed_bytes: int) -> None:
+        if self._allowed_bytes.get(directory, math.inf) < needed_bytes:
             self._short.add(directory)
             self._space_wait.pause(peer)
 

@@ -132,7 +132,7 @@ class FenceCheck:
     it are being processed.
 
     A ledger for which `waits_briefly` is false gets only half of the memory, so that it cannot block the
-    others during an outage. `held_bytes` is the memory of all held adds.
+    others during an outage.
     """
 
     def __init__(
@@ -145,7 +145,7 @@ class FenceCheck:
         self._waits_briefly = waits_briefly
         self._lookup = ask
         self._held_bytes_max = held_bytes_max
-        self.held_bytes = 0  # including the overhead
+        self._held_bytes = 0  # including the overhead
         self._held: dict[LedgerId, list[tuple[int, Callable[[], None]]]] = {}  # (size, retry) of each add
         self._paused = PausedPeers("adds of unchecked ledgers")
         self._watched: dict[LedgerId, asyncio.Event] = {}
@@ -165,10 +165,10 @@ class FenceCheck:
         """Call `again` once the verdict is known. If too much is held, pause the peer and return False."""
         charged_bytes = size + _HELD_OVERHEAD_BYTES
         bytes_max = self._held_bytes_max if self._waits_briefly(ledger_id) else self._held_bytes_max // 2
-        if self.held_bytes + charged_bytes > bytes_max and self.held_bytes:
+        if self._held_bytes + charged_bytes > bytes_max and self._held_bytes:
             self._paused.pause(peer)
             return False
-        self.held_bytes += charged_bytes
+        self._held_bytes += charged_bytes
         held = self._held.setdefault(ledger_id, [])
         held.append((charged_bytes, again))
         if len(held) == 1:
@@ -183,7 +183,7 @@ class FenceCheck:
         held = self._held.pop(ledger_id)
         if (processed := self._watched.pop(ledger_id, None)) is not None:
             processed.set()  # its waiters run after this call
-        self.held_bytes -= sum(charged_bytes for charged_bytes, _ in held)
+        self._held_bytes -= sum(charged_bytes for charged_bytes, _ in held)
         self._valid = (ledger_id, verdict)
         try:
             for _, again in held:
@@ -191,4 +191,4 @@ class FenceCheck:
         finally:
             self._valid = None
         # If every paused peer tried again after each verdict, the work would be quadratic.
-        self._paused.resume_while(lambda: self.held_bytes <= self._held_bytes_max * 7 // 8)
+        self._paused.resume_while(lambda: self._held_bytes <= self._held_bytes_max * 7 // 8)

@@ -212,16 +212,18 @@ async def test_a_ledger_that_is_closed_meanwhile_gets_its_replica_though_its_wri
         assert (await wire.ask(read(7, 0))).entry == entry(7, 0)
 
 
-@pytest.mark.parametrize(("allowed_bytes", "held_entries"), [(2500, 1), (1 << 20, 20)])
+@pytest.mark.parametrize(
+    ("allowed_bytes", "entry_bytes", "held_entries"), [(2500, 3000, 1), (1 << 20, 3000, 20), (8000, 100, 20)]
+)
 async def test_held_adds_wait_for_space_before_they_are_stored(
-    tmp_path, monkeypatch, allowed_bytes, held_entries
+    tmp_path, monkeypatch, allowed_bytes, entry_bytes, held_entries
 ):
     async with cluster(tmp_path) as c:
         await c.make(7)
         store, backpressure = SlowStore(c, monkeypatch), c.server.bookie.backpressure
         backpressure.limit_adds({c.server.storage.directories[0]: allowed_bytes})
         for entry_id in range(20):
-            c.wire.send(add(7, entry_id, bytes(3000)).encode())
+            c.wire.send(add(7, entry_id, bytes(entry_bytes)).encode())
             await asyncio.sleep(0.001)
         assert backpressure.blocked_writers == (held_entries < 20)
         store.go_on.set()
@@ -229,6 +231,21 @@ async def test_held_adds_wait_for_space_before_they_are_stored(
         assert c.server.bookie.received_adds == held_entries
         backpressure.limit_adds({})
         assert [v2.decode_response(await c.wire.frame()).rc for _ in range(20)] == [0] * 20
+
+
+async def test_only_the_adds_that_are_still_held_for_a_directory_count_against_it(tmp_path, monkeypatch):
+    async with cluster(tmp_path, ledgerDirectories=f"{tmp_path}/even,{tmp_path}/odd") as c:
+        for ledger_id in (6, 7, 8):
+            await c.make(ledger_id)
+        assert (await c.wire.ask(add(6, 0, bytes(9000)))).rc == 0
+        store, backpressure = SlowStore(c, monkeypatch), c.server.bookie.backpressure
+        backpressure.limit_adds({c.server.storage.directory_for(8): 8000})
+        c.wire.send(add(7, 0, bytes(9000)).encode())
+        c.wire.send(add(8, 0, bytes(100)).encode())
+        await asyncio.sleep(0.01)
+        assert backpressure.blocked_writers == 0
+        store.go_on.set()
+        assert [v2.decode_response(await c.wire.frame()).rc for _ in range(2)] == [0, 0]
 
 
 @pytest.mark.fault("F39")
