@@ -17,7 +17,7 @@ from bkctl.server.directories.retention import JournalRetention
 from bkctl.server.directories.reused_ids import StoreClock
 from bkctl.server.integrity.preboot_check import LossAction, PreBootCheck
 from bkctl.server.life_cycle import tracker
-from bkctl.server.life_cycle.table import Stage, decide
+from bkctl.server.life_cycle.table import Outcome, Request, Stage, decide
 from bkctl.server.scrub.directory import DirectoryScrubber
 from bkctl.storage.checkpoint import Checkpointer
 from bkctl.storage.gc.compaction import Compactor
@@ -37,6 +37,13 @@ def _copy_what_is_readable(compactor, source, copier, _done):
             yield from copier.add(records, 1 << 30)
     yield from copier.finish()
     return True
+
+
+def _deny_while_offline(request, stages):
+    stage, outcome = decide(request, stages)
+    if stage is Stage.OFFLINE and request in (Request.READ, Request.FENCE, Request.RECOVER):
+        return stage, Outcome.DENY
+    return stage, outcome
 
 
 def _trust_superseded_disks():
@@ -105,11 +112,7 @@ MUTANTS = [
     Mutant(
         "D5",
         "an offline directory denies its ledgers",
-        lambda: patch.object(
-            tracker,
-            "decide",
-            lambda request, stages: decide(request, {*stages} - {Stage.OFFLINE, Stage.RETAINED}),
-        ),
+        lambda: patch.object(tracker, "decide", _deny_while_offline),
         "faults during flushes",
         400,
     ),
