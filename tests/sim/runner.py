@@ -10,6 +10,7 @@ import time
 from collections import Counter
 from collections.abc import Callable, Collection, Sequence
 from concurrent.futures import ProcessPoolExecutor
+from contextvars import copy_context
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Any
@@ -31,7 +32,8 @@ def run_each(run_seed: Callable[[int], Counter[str]], seeds: range) -> Batch:
     batch = Batch()
     for seed in seeds:
         try:
-            batch.covered.update(run_seed(seed))
+            # `SimLoop` has no contexts, so a context variable would otherwise keep every world alive.
+            batch.covered.update(copy_context().run(run_seed, seed))
         except Exception as error:
             batch.failures[str(seed)] = f"{type(error).__name__}: {error}"
     return batch
