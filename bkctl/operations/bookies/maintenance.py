@@ -85,7 +85,8 @@ class MaintenanceRequest:
             if not self.extend:
                 raise ConflictError(
                     f"{found.holder} has already put bookie {found.bookie_id} into maintenance until "
-                    f"{iso_time(found.until_ms)}; repeat this request with --extend to change the expiry"
+                    f"{iso_time(found.until_ms)}; 'maintenance start' with --extend changes the expiry, "
+                    f"and '{Command('bookie maintenance stop', found.bookie_id)}' ends it"
                 )
         return others
 

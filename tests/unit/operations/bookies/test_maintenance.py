@@ -104,7 +104,7 @@ async def test_only_an_explicit_request_extends_a_maintenance() -> None:
     async with restartable_cluster(MemoryDriver(), 2) as cluster:
         admin = await cluster.admin()
         (first,) = (await admin.start_maintenance("b0", duration_s=600, reason="kernel")).reservations
-        with pytest.raises(ConflictError, match=r"already put bookie b0 into maintenance .+ with --extend"):
+        with pytest.raises(ConflictError, match=r"b0 into maintenance .+ with --extend .+ stop b0' ends it"):
             await admin.start_maintenance("b0")
         await cluster.stop("b0")
         (longer,) = (await admin.start_maintenance("b0", duration_s=7200, extend=True)).reservations
