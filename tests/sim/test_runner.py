@@ -5,6 +5,7 @@ import shlex
 import subprocess
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
+from contextvars import ContextVar
 from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
@@ -43,6 +44,17 @@ def test_a_failing_seed_is_reported_and_the_others_still_run(main, capsys):
 )
 def test_the_exit_code_reflects_the_outcome(main, option, code):
     assert main(option) == code
+
+
+def test_a_seed_does_not_inherit_the_context_of_the_previous_one():
+    world = ContextVar("world", default=None)
+
+    def run_seed(seed):
+        inherited = world.get()
+        world.set(seed)
+        return Counter([inherited])
+
+    assert run_each(run_seed, range(3)).covered == {None: 3}
 
 
 def test_an_empty_range_of_seeds_is_rejected(main):
