@@ -29,11 +29,11 @@ $(VENV)-dist/.ready: $(READY)
 	@touch $@
 
 lock: $(READY) ## pin the newest versions that pyproject.toml allows
-	$(BIN)/uv pip compile --quiet --upgrade --universal --python-version 3.11 --generate-hashes \
+	$(BIN)/uv pip compile --quiet --upgrade --universal --python-version 3.14 --generate-hashes \
 	  --no-emit-index-url --no-annotate --group dev pyproject.toml -o requirements.lock
-	$(BIN)/uv pip compile --quiet --upgrade --universal --python-version 3.11 --generate-hashes \
+	$(BIN)/uv pip compile --quiet --upgrade --universal --python-version 3.14 --generate-hashes \
 	  --no-emit-index-url --no-annotate --group installer -o requirements-uv.lock
 
 docs-lock: $(READY) ## pin the newest versions of the tools that build the manual
-	$(BIN)/uv pip compile --quiet --upgrade --universal --python-version 3.11 --generate-hashes \
+	$(BIN)/uv pip compile --quiet --upgrade --universal --python-version 3.14 --generate-hashes \
 	  --no-emit-index-url --no-annotate --group docs -o requirements-docs.lock
