@@ -23,7 +23,7 @@ from packaging.tags import platform_tags
 
 _DIRECTORY = "bkctl/native"
 _TARGET = f"{_DIRECTORY}/_loops.abi3.so"
-_PYTHON = "cp311-abi3"  # the oldest Python, and all newer ones: Py_LIMITED_API in loops.h
+_PYTHON = "cp314-abi3"  # the oldest Python, and all newer ones: Py_LIMITED_API in loops.h
 
 
 class NoCompilerError(Exception):
@@ -61,7 +61,7 @@ def compile_native(root: Path, target: str = _TARGET) -> None:
     checksum = runpy.run_path(str(root / _DIRECTORY / "__init__.py"))["checksum"]()
     mac = ["-undefined", "dynamic_lookup"] if sys.platform == "darwin" else []
     new = root / f"{target}.{os.getpid()}"  # a running bookie may have the old file in memory
-    command = [*compiler, "-std=c11", "-O2", "-fPIC", "-fvisibility=hidden"]
+    command = [*compiler, "-std=c23", "-O2", "-fPIC", "-fvisibility=hidden"]
     flags = [f"-I{include}", f'-DBKCTL_CHECKSUM="{checksum}"', *shlex.split(os.environ.get("CFLAGS", ""))]
     with tempfile.TemporaryDirectory() as objects, ThreadPoolExecutor(os.cpu_count()) as pool:
 

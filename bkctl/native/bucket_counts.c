@@ -2,6 +2,7 @@
 
 #include "loops.h"
 
+#include <stdckdint.h>
 #include <structmember.h>
 
 enum { SUB_BITS = 6, ROW_BUCKETS = 1 << SUB_BITS, ROWS = 64 - SUB_BITS + 1 };
@@ -53,7 +54,7 @@ int record_value(PyObject *histogram, unsigned long long value_ns, size_t count)
 {
     BucketCounts *self = (BucketCounts *)histogram;
     unsigned long long recent_ns;
-    if (__builtin_mul_overflow(value_ns, count, &recent_ns) || __builtin_add_overflow(recent_ns, self->recent_ns, &recent_ns)) {
+    if (ckd_mul(&recent_ns, value_ns, count) || ckd_add(&recent_ns, recent_ns, self->recent_ns)) {
         PyObject *sum = sum_with(self, value_ns, count);
         if (!sum)
             return -1;

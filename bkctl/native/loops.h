@@ -5,23 +5,10 @@
 #ifndef BKCTL_LOOPS_H
 #define BKCTL_LOOPS_H
 
-#define PY_SSIZE_T_CLEAN
-#define Py_LIMITED_API 0x030B0000 /* one build for CPython 3.11 and newer */
+#define Py_LIMITED_API 0x030E0000 /* one build for CPython 3.14 and newer */
 #include <Python.h>
 
-/* Before 3.13, only these variants accept the format "#". The headers of 3.13 no longer select them, but they
- * remain in the stable ABI, so a library from newer headers must name them to run on 3.11 and 3.12. */
-#ifndef PyArg_ParseTuple
-PyAPI_FUNC(int) _PyArg_ParseTuple_SizeT(PyObject *, const char *, ...);
-PyAPI_FUNC(int) _PyArg_ParseTupleAndKeywords_SizeT(PyObject *, PyObject *, const char *, char **, ...);
-PyAPI_FUNC(PyObject *) _PyObject_CallMethod_SizeT(PyObject *, const char *, const char *, ...);
-PyAPI_FUNC(PyObject *) _Py_BuildValue_SizeT(const char *, ...);
-#define PyArg_ParseTuple _PyArg_ParseTuple_SizeT
-#define PyArg_ParseTupleAndKeywords _PyArg_ParseTupleAndKeywords_SizeT
-#define PyObject_CallMethod _PyObject_CallMethod_SizeT
-#define Py_BuildValue _Py_BuildValue_SizeT
-#endif
-
+#include <stddef.h>
 #include <stdint.h>
 #include <string.h>
 
@@ -227,12 +214,11 @@ static inline PyObject *tuple_of(PyObject *first, PyObject *second, PyObject *th
 
 /* Return a NamedTuple of these items, stealing their references. Return NULL if one is NULL, or on error.
  *
- * Before Python 3.14 the tuple is filled in place, which saves a copy. From 3.14 on, a tuple caches its hash, and only
- * tuple.__new__ initializes that field. */
+ * The items are copied from a plain tuple, because a tuple caches its hash, and only tuple.__new__ initializes that
+ * field. */
 static inline PyObject *named_tuple(PyTypeObject *type, Py_ssize_t count, PyObject *const *items)
 {
-    int in_place = Py_Version < 0x030E0000;
-    PyObject *tuple = in_place ? PyType_GenericAlloc(type, count) : PyTuple_New(count);
+    PyObject *tuple = PyTuple_New(count);
     for (Py_ssize_t i = 0; i < count; i++) {
         if (!items[i])
             Py_CLEAR(tuple);
@@ -241,8 +227,8 @@ static inline PyObject *named_tuple(PyTypeObject *type, Py_ssize_t count, PyObje
         else
             Py_XDECREF(items[i]);
     }
-    if (!tuple || in_place)
-        return tuple;
+    if (!tuple)
+        return NULL;
     PyObject *arguments = PyTuple_Pack(1, tuple);
     Py_DECREF(tuple);
     tuple = arguments ? ((newfunc)PyType_GetSlot(&PyTuple_Type, Py_tp_new))(type, arguments, NULL) : NULL;

@@ -3,7 +3,7 @@
 #define _GNU_SOURCE
 #include "loops.h"
 
-static _Thread_local long long waited_ns;
+static thread_local long long waited_ns;
 
 long long disk_wait_ns(void)
 {

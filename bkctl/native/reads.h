@@ -108,7 +108,7 @@ typedef struct {
     uint64_t mask, period;    /* an IdPattern of formats/entry_batch.py */
 } Read;
 
-_Static_assert(__builtin_offsetof(Read, first) == 56 && __builtin_offsetof(Read, count) == 80, "update plain_reads._ids_of");
+static_assert(offsetof(Read, first) == 56 && offsetof(Read, count) == 80, "update plain_reads._ids_of");
 
 /* Iterates over the entries that a read selects. */
 typedef struct {

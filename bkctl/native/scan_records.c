@@ -6,7 +6,7 @@
 
 #if defined(__x86_64__) && defined(__GNUC__)
 #include <nmmintrin.h>
-#define CRC32C_TARGET __attribute__((target("sse4.2")))
+#define CRC32C_TARGET [[gnu::target("sse4.2")]]
 #define HAS_CRC32C_INSTRUCTION (__builtin_cpu_init(), __builtin_cpu_supports("sse4.2"))
 #define CRC32C_WORD(crc, word) (uint32_t) _mm_crc32_u64(crc, word)
 #elif defined(__ARM_FEATURE_CRC32) && defined(__AARCH64EL__)
@@ -69,7 +69,7 @@ static uint32_t by_table(Table table, uint32_t crc, const unsigned char *at, Py_
 }
 
 /* This runs when the library is loaded. Linking to pthread_once instead would require glibc 2.34. */
-__attribute__((constructor)) static void initialize_crc(void)
+[[gnu::constructor]] static void initialize_crc(void)
 {
     fill_table(crc32_table, 0xEDB88320);
     fill_table(crc32c_table, 0x82F63B78);

@@ -65,7 +65,7 @@ def test_without_a_compiler_the_wheel_is_for_every_platform(
 def test_what_cannot_be_loaded_is_passed_over(tmp_path: Path) -> None:
     """Something else than a library, one that was compiled from other sources, and BKCTL_NATIVE=0."""
     built, _ = wheel(tmp_path, CFLAGS="-O0")  # which compiles faster
-    assert "-cp311-abi3-" in built.name
+    assert "-cp314-abi3-" in built.name
     zipfile.ZipFile(built).extractall(tmp_path / "installed")
     code = "from bkctl import native; print(native.__file__, native.compiled is not None)"
     directory = tmp_path / "installed" / "bkctl" / "native"
