@@ -12,7 +12,7 @@ import re
 import time
 from collections.abc import Awaitable, Callable, Iterable, Iterator
 from dataclasses import dataclass, replace
-from functools import cache, partial
+from functools import partial
 from itertools import pairwise
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -291,16 +291,15 @@ class Ticker:
         import asyncio
 
         if self._fd is None:
-            try:
-                self._fd = _timer_create()
-            except AttributeError:  # macOS
+            if not hasattr(os, "timerfd_create"):  # macOS
                 await asyncio.sleep(delay_ns / NS_PER_S)
                 return
+            self._fd = os.timerfd_create(time.CLOCK_MONOTONIC, flags=os.TFD_NONBLOCK | os.TFD_CLOEXEC)
             self._loop = asyncio.get_running_loop()
             self._loop.add_reader(self._fd, self._expired)
         assert self._loop is not None
         self._waiter = self._loop.create_future()
-        _timer_set(self._fd, delay_ns)
+        os.timerfd_settime_ns(self._fd, initial=delay_ns)
         await self._waiter
 
     def _expired(self) -> None:
@@ -315,33 +314,6 @@ class Ticker:
             self._loop.remove_reader(self._fd)
             os.close(self._fd)
             self._fd = None
-
-
-@cache
-def _libc() -> Any:
-    """Load libc once. Each load creates classes, and collecting them would stall the adds for 60 ms."""
-    import ctypes
-
-    return ctypes.CDLL(None, use_errno=True)
-
-
-def _timer_create() -> int:
-    """Create a timerfd; Python has a function for it only since 3.13."""
-    import ctypes
-
-    fd = int(_libc().timerfd_create(time.CLOCK_MONOTONIC, os.O_NONBLOCK | os.O_CLOEXEC))
-    if fd < 0:
-        raise OSError(ctypes.get_errno(), "timerfd_create")
-    return fd
-
-
-def _timer_set(fd: int, delay_ns: int) -> None:
-    import ctypes
-
-    seconds, nanoseconds = divmod(delay_ns, NS_PER_S)
-    once = (ctypes.c_long * 4)(0, 0, seconds, nanoseconds)  # struct itimerspec: no interval
-    if _libc().timerfd_settime(fd, 0, once, None) < 0:
-        raise OSError(ctypes.get_errno(), "timerfd_settime")
 
 
 @contextlib.contextmanager

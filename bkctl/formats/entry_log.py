@@ -29,13 +29,13 @@ import re
 import zlib
 from collections.abc import Callable, Iterable, Iterator, Mapping, MutableMapping
 from dataclasses import dataclass
+from itertools import batched
 from struct import Struct
 from typing import NamedTuple
 
 from bkctl.errors import CorruptDataError
 from bkctl.formats import journal
 from bkctl.native import loop
-from bkctl.runtime.batches import batched
 
 HEADER_BYTES = 1024
 FIRST_POSITION = HEADER_BYTES

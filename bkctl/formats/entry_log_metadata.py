@@ -8,10 +8,10 @@ Source: upstream EntryLogMetadata, PersistentEntryLogMetadataMap.
 
 from collections.abc import Mapping, MutableMapping
 from dataclasses import dataclass
+from itertools import batched
 from struct import Struct
 
 from bkctl.errors import CorruptDataError
-from bkctl.runtime.batches import batched
 from bkctl.runtime.sharded_dict import dict_for
 
 _KEY = Struct(">q")

@@ -13,7 +13,7 @@ from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import aclosing
 from dataclasses import dataclass, field
-from itertools import chain
+from itertools import batched, chain
 
 from bkctl.client.arguments import (
     INT,
@@ -56,7 +56,6 @@ from bkctl.quorum.reads import ids_on, write_sets
 from bkctl.quorum.schedule import RoundRobinSchedule
 from bkctl.quorum.spans import OVERHEAD_BYTES, Extent
 from bkctl.replicas.reader import BATCH_BYTES, ReplicaReader
-from bkctl.runtime.batches import batched
 from bkctl.types import BookieId, BookieIndex, DigestType, LedgerId, LedgerMetadata, Versioned
 
 _REREAD_S = 1.0  # the metadata is not read more often

@@ -18,7 +18,7 @@ from contextlib import AsyncExitStack, aclosing, contextmanager, suppress
 from dataclasses import replace
 from functools import cached_property, partial
 from heapq import merge
-from itertools import compress
+from itertools import batched, compress
 from typing import TYPE_CHECKING, cast
 
 from bkctl.errors import (
@@ -44,7 +44,6 @@ from bkctl.metadata.retry import STORE_UNAVAILABLE, RetryPolicy
 from bkctl.metadata.scan import Listing, read_nodes, scan_children, scan_keys
 from bkctl.metadata.watcher import WatchTasks
 from bkctl.runtime.advice import Command
-from bkctl.runtime.batches import batched
 from bkctl.runtime.tasks import map_concurrently, together
 from bkctl.types import LedgerId, LedgerMetadata, Versioned
 
@@ -483,7 +482,7 @@ class LedgerManager:
         """Return the stored metadata if it has this creator's token, and otherwise None."""
         try:
             found = await retry.call(partial(self.read, ledger_id))
-        except (NoSuchLedgerOnMetadataServerError, MetadataSerializationError):
+        except NoSuchLedgerOnMetadataServerError, MetadataSerializationError:
             return None
         return found if found.value.creator_token == creator_token else None
 
@@ -677,7 +676,7 @@ async def _in_order(names: list[str], *, reverse: bool) -> AsyncIterator[list[st
         del names[-_SORTED_AT_ONCE:]
         await asyncio.sleep(0)
     for batch in batched(merge(*runs, reverse=reverse), _NAMES_AT_ONCE):
-        yield batch
+        yield list(batch)
         await asyncio.sleep(0)
 
 

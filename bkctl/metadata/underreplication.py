@@ -11,6 +11,7 @@ import enum
 import json
 from collections.abc import AsyncGenerator, AsyncIterable, Callable, Collection, Sequence
 from contextlib import aclosing, suppress
+from itertools import batched
 from typing import NamedTuple
 
 from bkctl.errors import BadVersionError, CorruptDataError, NodeExistsError, NoNodeError, NotEmptyError
@@ -20,7 +21,6 @@ from bkctl.formats.underreplication import Check, UnderreplicatedLedger
 from bkctl.metadata.api import ANY_VERSION, CreateOp, DeleteOp, MetadataTree, Node, Stat, Watcher
 from bkctl.metadata.scan import read_nodes, scan_children, scan_keys, scan_nodes
 from bkctl.metadata.watcher import WatchTasks, event_watcher, watch_until, watching
-from bkctl.runtime.batches import batched
 from bkctl.runtime.tasks import together
 from bkctl.types import BookieId, LedgerId, Versioned
 
@@ -99,7 +99,7 @@ class Underreplication:
         """Yield the ids of all under-replicated ledgers in ascending, non-empty batches."""
         if self._tree.is_flat:
             for batch in batched(await self._marked_in_flat_store(), _IDS_PER_BATCH):
-                yield batch
+                yield list(batch)
             return
         async with aclosing(self._marker_nodes()) as batches:
             async for nodes in batches:
@@ -251,7 +251,7 @@ class Underreplication:
         path = fmt.ledger_path(self._root, ledger_id)
         try:
             await self._tree.delete(path, version)
-        except (BadVersionError, NoNodeError):
+        except BadVersionError, NoNodeError:
             return False
         if self._tree.is_flat:  # pruning could hide a new marker from Apache BookKeeper's workers
             return True
@@ -259,7 +259,7 @@ class Underreplication:
             for _ in range(_DEPTH):
                 path = path.rpartition("/")[0]
                 await self._tree.delete(path, ANY_VERSION)
-        except (NotEmptyError, NoNodeError):
+        except NotEmptyError, NoNodeError:
             pass
         return True
 
@@ -480,7 +480,7 @@ class Underreplication:
             try:
                 await self._tree.set(path, node.data, node.stat.version)
                 return True
-            except (BadVersionError, NoNodeError):  # a concurrent change of the delay takes precedence
+            except BadVersionError, NoNodeError:  # a concurrent change of the delay takes precedence
                 continue
         return False
 

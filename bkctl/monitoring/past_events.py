@@ -6,7 +6,7 @@ the registration of a bookie and the marking of ledgers that are still under-rep
 
 from collections.abc import Callable, Iterator
 from contextlib import aclosing
-from itertools import chain, starmap
+from itertools import batched, chain, starmap
 
 from bkctl.errors import (
     MetadataAccessError,
@@ -22,7 +22,6 @@ from bkctl.monitoring.ledger_scan import ledger_row
 from bkctl.monitoring.snapshot import Event, Replication, ReplicationMarker, Severity
 from bkctl.monitoring.sources.replication import read_replication
 from bkctl.runtime import running_time
-from bkctl.runtime.batches import batched
 from bkctl.runtime.tasks import map_concurrently, together
 from bkctl.types import LedgerId, LedgerMetadata
 

@@ -11,6 +11,7 @@ import asyncio
 import heapq
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from functools import partial
+from itertools import batched
 from typing import NamedTuple, Self, TypeVar
 
 from bkctl.errors import CorruptDataError, MetadataLostError, NotFoundError, RefusedError
@@ -29,7 +30,6 @@ from bkctl.pulsar.managed_ledgers import (
 from bkctl.pulsar.metadata_roots import MetadataRoot
 from bkctl.pulsar.retention import Retention, decode_retention
 from bkctl.pulsar.unknown_metadata import Decoder, UnknownHandler, UnknownMetadataError, decode_known
-from bkctl.runtime.batches import batched
 from bkctl.runtime.tasks import ConcurrentMap, map_concurrently, together
 
 _TOPICS = "managed-ledgers"
@@ -332,10 +332,10 @@ class Catalogue:
 
 def _in_batches(
     tree: MetadataTree, read: Callable[[str], Awaitable[T]], paths: list[str]
-) -> ConcurrentMap[list[str], list[tuple[str, T]]]:
+) -> ConcurrentMap[Sequence[str], list[tuple[str, T]]]:
     """Return the map that reads the paths, with as many batches in flight as the session's window holds."""
 
-    async def read_batch(batch: list[str]) -> list[tuple[str, T]]:
+    async def read_batch(batch: Sequence[str]) -> list[tuple[str, T]]:
         return list(zip(batch, await together(*map(read, batch)), strict=True))
 
     def at_once() -> int:

@@ -46,8 +46,6 @@ class WriterState(enum.Enum):
     WITHDRAWN = "withdrawn"  # fenced or abandoned, without closing the ledger
 
 
-# This is needed for every add and response, and an enum member lookup takes 0.2 µs in Python 3.11.
-_OPEN = WriterState.OPEN
 ACCEPTING_ADDS = (WriterState.OPEN, WriterState.CHANGING)
 
 
@@ -157,14 +155,16 @@ class AddPipeline(AddCounts):
         """Return those of `bookies` that are in the ensemble and are expected to respond."""
         if not self._acknowledging:
             return []
-        not_expected = {None, *(self.absent if self.state is _OPEN else self._skipped_indexes())}
+        not_expected = {None, *(self.absent if self.state is WriterState.OPEN else self._skipped_indexes())}
         if not self.pending_entries:  # otherwise a pending add may still need the delayed bookies
             not_expected |= self._failures.delayed.keys()
         return [b for b in bookies if self._index_of(b) not in not_expected]
 
     @property
     def _acknowledging(self) -> bool:
-        return self.state is _OPEN or (self.state is WriterState.CHANGING and self._uncounted is not None)
+        return self.state is WriterState.OPEN or (
+            self.state is WriterState.CHANGING and self._uncounted is not None
+        )
 
     @property
     def needs_monitoring(self) -> bool:
@@ -225,7 +225,7 @@ class AddPipeline(AddCounts):
         if (handover := self.handover) is not None:
             sends = self._pending.sends_of(first, handover.index)
             actions += [send._replace(bookie_id=handover.spare) for send in sends]
-        if self._failures.delayed and self.state is _OPEN:
+        if self._failures.delayed and self.state is WriterState.OPEN:
             actions += self._begin_change({})
         return first, actions
 
@@ -297,7 +297,10 @@ class AddPipeline(AddCounts):
         Returns None, without any effect, if the caller must use `add`.
         """
         if not self.ordinary and (
-            self.state is not _OPEN or not self._plain or self._failures.skipped_indexes() or self.handover
+            self.state is not WriterState.OPEN
+            or not self._plain
+            or self._failures.skipped_indexes()
+            or self.handover
         ):
             return None
         return add_few(self.fast_path, self._digester, payloads)
@@ -308,7 +311,12 @@ class AddPipeline(AddCounts):
         Returns None, without any effect, if the caller must use `stored`.
         """
         if not self.ordinary:
-            if self.state is not _OPEN or not self._plain or self.missing_replicas.by_bookie or self.handover:
+            if (
+                self.state is not WriterState.OPEN
+                or not self._plain
+                or self.missing_replicas.by_bookie
+                or self.handover
+            ):
                 return None
             assert self._pending.ensemble == self._stored_ensemble  # checked before any state changes
             self.ordinary = not (self._failures.skipped_indexes() or self._pending.acks.has_gap)

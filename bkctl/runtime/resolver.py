@@ -107,7 +107,7 @@ def _wake(woken: "asyncio.Future[None]") -> None:
 class _Threads:
     """Runs each lookup on a thread of its own, up to a limit.
 
-    One idle thread remains, because Python 3.12 starts no threads in `atexit` handlers.
+    One idle thread remains for the next lookup.
     """
 
     def __init__(self) -> None:

@@ -30,7 +30,6 @@ async def cancel(tasks: Iterable["asyncio.Future[Any] | None"]) -> None:
 
 async def wait_for(event: asyncio.Event, timeout_s: float | None) -> None:
     """Wait until the event is set or the time has passed. None waits without a limit."""
-    # Not `asyncio.wait_for`, which in Python 3.11 drops a cancellation that coincides with the event.
     with suppress(TimeoutError):
         async with asyncio.timeout(timeout_s):
             await event.wait()
@@ -141,7 +140,7 @@ class ConcurrentMap(Generic[T, R]):
                 continue
             try:
                 item = await anext(items) if isinstance(items, AsyncIterator) else next(items)
-            except (StopIteration, StopAsyncIteration):
+            except StopIteration, StopAsyncIteration:
                 return
             self._start_call(item)
 

@@ -1,8 +1,8 @@
 """Threads for library code, which must keep working while its program exits.
 
 `ThreadPoolExecutor`, and therefore `asyncio.to_thread`, rejects work once the main thread has ended, although
-other threads and `atexit` handlers still run. Some releases of Python 3.12 then start no threads at all, so
-the work runs on the calling thread instead.
+other threads and `atexit` handlers still run. After those handlers, Python starts no threads at all, so the
+work runs on the calling thread instead.
 """
 
 import asyncio

@@ -6,13 +6,13 @@ So the store is searched breadth-first, without the subtrees that are large and 
 
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
+from itertools import batched
 from typing import TYPE_CHECKING, NamedTuple, TypeVar
 
 from bkctl.errors import ConflictError, CorruptDataError, MetadataAccessError
 from bkctl.formats.rack_map import RACK_MAP_PATH
 from bkctl.metadata.api import ITEMS_AT_ONCE, MetadataTree, Node
 from bkctl.metadata.scan import list_children, read_nodes, scan_children
-from bkctl.runtime.batches import batched
 from bkctl.runtime.tasks import map_concurrently, together
 
 if TYPE_CHECKING:

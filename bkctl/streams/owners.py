@@ -8,11 +8,11 @@ import re
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
+from itertools import batched
 from typing import TYPE_CHECKING, NamedTuple
 
 from bkctl.errors import CorruptDataError
 from bkctl.metadata.api import MetadataTree
-from bkctl.runtime.batches import batched
 from bkctl.runtime.tasks import ConcurrentMap
 from bkctl.runtime.text import first_of
 from bkctl.streams.discovery import (

@@ -6,7 +6,7 @@ Source: upstream LogSegmentMetadataStoreUpdater, BKLogWriteHandler, ZKSubscripti
 import math
 from contextlib import suppress
 from functools import partial
-from itertools import compress
+from itertools import batched, compress
 from typing import NamedTuple
 
 from bkctl.client.arguments import NUMBER, checked
@@ -25,7 +25,6 @@ from bkctl.formats.dlsn import Dlsn
 from bkctl.formats.log_segment import LogSegment
 from bkctl.metadata.api import ANY_VERSION, ITEMS_AT_ONCE, DeleteOp, Op
 from bkctl.metadata.drivers.validation import REQUEST_BYTES_MAX
-from bkctl.runtime.batches import batched
 from bkctl.runtime.tasks import for_each, map_concurrently
 from bkctl.runtime.timestamps import is_older, now_ms
 from bkctl.streams import transactions
@@ -102,7 +101,7 @@ class Upkeep:
                         ops += transactions.replace_segment(self._paths, node.name, node.version, after)
                     await self._store.call(partial(self._store.tree.multi, ops))
                 break
-            except (BadVersionError, NoNodeError, NodeExistsError):  # a concurrent truncation
+            except BadVersionError, NoNodeError, NodeExistsError:  # a concurrent truncation
                 continue
         return await self.delete_truncated()
 
@@ -132,7 +131,7 @@ class Upkeep:
                 try:
                     await self._store.call(partial(self._store.tree.multi, [*map(DeleteOp, paths)]))
                     break
-                except (BadVersionError, NoNodeError):  # a concurrent truncation, or a lost response
+                except BadVersionError, NoNodeError:  # a concurrent truncation, or a lost response
                     paths = list(compress(paths, await self._store.read_nodes(paths)))
 
     async def _delete_ledger(self, ledger_id: int) -> None:

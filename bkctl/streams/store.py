@@ -5,6 +5,7 @@ import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
+from itertools import batched
 from typing import Any, NamedTuple, TypeVar
 
 from bkctl.errors import (
@@ -29,7 +30,6 @@ from bkctl.metadata.clock import store_time_ms
 from bkctl.metadata.retry import RETRY_DELAY_S, STORE_UNAVAILABLE, RetryPolicy, is_temporary
 from bkctl.metadata.scan import list_children, read_nodes
 from bkctl.runtime.backoff import Backoff
-from bkctl.runtime.batches import batched
 from bkctl.runtime.tasks import cancel
 from bkctl.streams.segments import sorted_segments
 from bkctl.streams.transactions import VERSION, Change, StreamPaths, StreamVersions
@@ -177,7 +177,7 @@ class StreamStore:
         """Yield the names of all streams, including nested ones, in batches."""
         for some in batched(await self.names(below), _NAMES_AT_ONCE):
             inside: dict[str, list[str]] = {}
-            level = some
+            level = list(some)
             while level:  # each takes one round trip
                 listed = await self.list_children([f"{self.root}/{name}" for name in level])
                 inside.update(zip(level, listed, strict=True))
@@ -322,7 +322,7 @@ def _nested(below: str, children: list[str]) -> list[str]:
     return sorted(prefix + name for name in children if name[0] not in ".<")
 
 
-def _in_listing_order(names: list[str], inside: dict[str, list[str]]) -> Iterator[str]:
+def _in_listing_order(names: Sequence[str], inside: dict[str, list[str]]) -> Iterator[str]:
     """Yield the streams of each group of names, followed by those that are nested in the group."""
     for group in batched(names, _GROUP_NAMES):
         yield from (name for name in group if _HOME in inside[name])

@@ -1,6 +1,5 @@
 """The commands that all deployment tests share."""
 
-import ctypes
 import os
 import shutil
 import subprocess
@@ -13,8 +12,6 @@ from tests.unit.package_sources import SOURCES
 
 BKCTL = (sys.executable, "-m", "bkctl")
 ADDRESS = "192.0.2.1"  # of the test in its own network
-
-_CLONE_NEWNET = 0x40000000
 
 
 def step(text):
@@ -41,8 +38,7 @@ def wait_until(condition, what):
 
 def isolate_network():
     """Move this process to a network that has only the loopback interface and the bridge `lan`."""
-    if ctypes.CDLL(None, use_errno=True).unshare(_CLONE_NEWNET):  # os.unshare needs Python 3.12
-        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+    os.unshare(os.CLONE_NEWNET)
     links = f"link set lo up\nlink add lan up type bridge\naddress add {ADDRESS}/24 dev lan\n"
     run("ip", "-batch", "-", stdin=links)
 

@@ -94,7 +94,7 @@ def test_the_library_works_after_the_main_thread_has_ended(uri: str, when: str, 
 
 @pytest.mark.parametrize("work", ["use_blocking, connect()", "use_blocking", "use_async"])
 def test_the_library_works_if_python_starts_no_more_threads(uri: str, work: str) -> None:
-    """Python 3.12.1 behaves in this way."""
+    """Python behaves in this way once it finalizes the interpreter."""
     _run(uri, f"atexit.register({work}); atexit.register(refuse_threads)")
 
 

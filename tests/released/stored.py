@@ -36,9 +36,7 @@ class Store:
     @classmethod
     def copied(cls, version: str, directory: Path) -> "Store":
         with tarfile.open(HERE / version / "store.tar.xz") as archive:
-            # The filter was added in Python 3.11.4, and 3.12 warns without it.
-            safely: dict[str, Any] = {"filter": "data"} if hasattr(tarfile, "data_filter") else {}
-            archive.extractall(directory, **safely)
+            archive.extractall(directory)
         for path in user_files(directory):
             path.write_text(path.read_text().replace(PLACE, str(directory)))
         return cls(version, directory)

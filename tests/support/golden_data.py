@@ -31,9 +31,7 @@ def _writable(member: tarfile.TarInfo) -> tarfile.TarInfo:
 def _unpacked() -> tempfile.TemporaryDirectory[str]:
     directory = tempfile.TemporaryDirectory(prefix="bkctl-golden-", ignore_cleanup_errors=True)
     with tarfile.open(DATA / "apache-4.18.0-SNAPSHOT.tar.xz") as archive:
-        # The filter was added in Python 3.11.4, and 3.12 warns without it.
-        safely: dict[str, Any] = {"filter": "data"} if hasattr(tarfile, "data_filter") else {}
-        archive.extractall(directory.name, map(_writable, archive), **safely)
+        archive.extractall(directory.name, map(_writable, archive))
     return directory
 
 

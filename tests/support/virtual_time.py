@@ -28,7 +28,7 @@ class InstantLoop(asyncio.SelectorEventLoop):
         return self._now
 
     async def shutdown_default_executor(self, *_timeout_s: float) -> None:
-        """Ignore the timeout that Python 3.12 passes, which would expire at once in virtual time."""
+        """Ignore the timeout that `asyncio.Runner` passes, which would expire at once in virtual time."""
         await super().shutdown_default_executor()
 
     def _run_once(self) -> None:

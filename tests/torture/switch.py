@@ -10,7 +10,6 @@ stdin, one per line, and responds to each with one line:
 `rules` replaces all rules. The loss is between 0 and 1, and each delay is drawn between the two times.
 """
 
-import ctypes
 import fcntl
 import json
 import os
@@ -23,11 +22,8 @@ import time
 from heapq import heappop, heappush
 
 MTU = 9000  # fewer packets than with 1500, and still several for a large entry
-_CLONE_NEWNET = 0x40000000
 _TUNSETIFF, _IFF_TUN, _IFF_NO_PI = 0x400454CA, 0x0001, 0x1000
 _BURST = 64  # packets to read from one node before serving the next
-
-_libc = ctypes.CDLL(None, use_errno=True)
 
 
 class Switch:
@@ -43,7 +39,7 @@ class Switch:
     def add_node(self, address: str, *, home: bool) -> int:
         """Create a node in a new namespace, or with `home` in this one. Return the namespace's descriptor."""
         if not home:
-            _check(_libc.unshare(_CLONE_NEWNET))
+            os.unshare(os.CLONE_NEWNET)
         namespace = os.open("/proc/self/ns/net", os.O_RDONLY)
         tun = os.open("/dev/net/tun", os.O_RDWR | os.O_NONBLOCK)
         name = f"bkt{os.getpid()}"
@@ -54,7 +50,7 @@ class Switch:
             "link set lo up",
         ):
             subprocess.run(["ip", *command.split()], check=True)
-        _check(_libc.setns(self._home, _CLONE_NEWNET))
+        os.setns(self._home, os.CLONE_NEWNET)
         self._by_address[_packed(address)] = tun
         self._poll.register(tun, select.EPOLLIN)
         return namespace
@@ -122,11 +118,6 @@ def _send(to: int, packet: bytes) -> None:
 
 def _packed(address: str) -> bytes:
     return bytes(map(int, address.split(".")))
-
-
-def _check(code: int) -> None:
-    if code:
-        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
 
 
 if __name__ == "__main__":

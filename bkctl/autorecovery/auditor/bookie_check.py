@@ -18,7 +18,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import aclosing
 from dataclasses import replace
 from heapq import merge
-from itertools import groupby, repeat
+from itertools import batched, groupby, repeat
 from operator import itemgetter
 
 from bkctl.autorecovery.auditor.adherence import Placement
@@ -31,7 +31,6 @@ from bkctl.errors import (
     NoSuchLedgerOnMetadataServerError,
 )
 from bkctl.replicas.checker import LedgerChecker, LedgerCheckResult
-from bkctl.runtime.batches import batched
 from bkctl.runtime.tasks import map_concurrently
 from bkctl.runtime.text import count_of
 from bkctl.runtime.timestamps import now_ms

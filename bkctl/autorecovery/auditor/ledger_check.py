@@ -16,8 +16,9 @@ Source: upstream AuditorCheckAllLedgersTask, AuditorReplicasCheckTask.
 import asyncio
 import logging
 import random
-from collections.abc import AsyncGenerator, Collection
+from collections.abc import AsyncGenerator, Collection, Sequence
 from contextlib import aclosing
+from itertools import batched
 
 from bkctl.autorecovery.auditor.bookie_check import BookieCheck
 from bkctl.client.bookkeeper import BookKeeper
@@ -30,7 +31,6 @@ from bkctl.errors import (
 from bkctl.metadata.generations import Generations
 from bkctl.replicas.checker import LedgerChecker
 from bkctl.replicas.fragments import LedgerFragment
-from bkctl.runtime.batches import batched
 from bkctl.runtime.text import count_of
 from bkctl.runtime.timestamps import now_ms
 from bkctl.types import BookieId, LedgerId
@@ -104,11 +104,11 @@ class AllLedgersCheck:
         async for ledger_ids in self._ledgers.ranges(_ignore_stray_node, first=first):
             wanted = [ledger_id for ledger_id in ledger_ids if end is None or ledger_id < end]
             for batch in batched(wanted, _LEDGERS_AT_ONCE):
-                yield batch
+                yield list(batch)
             if len(wanted) < len(ledger_ids):
                 return
 
-    async def _check(self, ledger_ids: list[LedgerId]) -> list[LedgerId]:
+    async def _check(self, ledger_ids: Sequence[LedgerId]) -> list[LedgerId]:
         """Mark the ledgers that lack entries, and then pause. Return those that could not be checked."""
         await self._underreplication.wait_until_enabled()
         began_s, registered = asyncio.get_running_loop().time(), await self._bookie_check.registered()

@@ -20,7 +20,8 @@ There is no upstream counterpart.
 import asyncio
 import logging
 import random
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
+from itertools import batched
 from typing import NamedTuple
 
 from bkctl.autorecovery.auditor.bookie_check import ledger_bookies
@@ -34,7 +35,6 @@ from bkctl.metadata.retry import is_temporary
 from bkctl.metadata.watcher import watching
 from bkctl.quorum.lac import NEGATIVE
 from bkctl.replicas.fragments import LedgerFragment
-from bkctl.runtime.batches import batched
 from bkctl.runtime.timestamps import now_ms
 from bkctl.types import BookieId, LedgerId, LedgerMetadata
 
@@ -194,7 +194,7 @@ class GapCheck:
 
     # -- checking and marking --------------------------------------------------------------------
 
-    async def _check_batch(self, ledgers: list[_Ledger]) -> list[bool | None]:
+    async def _check_batch(self, ledgers: Sequence[_Ledger]) -> list[bool | None]:
         """Check the ledgers as `_check` does, and then pause."""
         began_s, registered = self._clock(), await self._parts.bookie_check.registered()
         results = await asyncio.gather(*(self._check(*ledger, registered) for ledger in ledgers))

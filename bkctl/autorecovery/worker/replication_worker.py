@@ -17,6 +17,7 @@ import math
 import random
 from collections.abc import Collection
 from contextlib import suppress
+from itertools import batched
 
 from bkctl.autorecovery.session_guard import SessionGuard
 from bkctl.autorecovery.statistics import WorkerStatistics
@@ -33,7 +34,6 @@ from bkctl.metadata.retry import is_temporary
 from bkctl.metadata.store import MetadataStore
 from bkctl.metadata.underreplication import Underreplication
 from bkctl.metadata.watched_tree import WatchedTree
-from bkctl.runtime.batches import batched
 from bkctl.runtime.rate_limiter import RateLimiter
 from bkctl.runtime.tasks import run_all, wait_for
 from bkctl.runtime.timestamps import now_ms

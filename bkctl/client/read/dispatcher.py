@@ -77,14 +77,13 @@ class ReadDispatcher:
 
     def read(self, entry_id: EntryId) -> asyncio.Future[Entry]:
         """Start a read, and return a future for the entry."""
-        future: asyncio.Future[Entry]
         if not self._wanted:
             if self._sequential and not self._coalesced.unanswered:
-                future = self._loop.create_future()
-                if self._direct.begin(entry_id, future):
-                    return future
+                direct: asyncio.Future[Entry] = self._loop.create_future()
+                if self._direct.begin(entry_id, direct):
+                    return direct
             self._loop.call_soon(self._dispatch)
-        future = new_outcome(self._loop)
+        future: asyncio.Future[Entry] = new_outcome(self._loop)
         self._wanted.setdefault(entry_id, []).append(future)
         return future
 

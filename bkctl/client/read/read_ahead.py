@@ -9,11 +9,11 @@ from collections import deque
 from collections.abc import AsyncGenerator, Callable, Coroutine, Iterable, Iterator, Sequence
 from contextlib import aclosing
 from functools import partial
+from itertools import batched
 from typing import Any, Generic, TypeVar
 
 from bkctl.client.read.window import DISTANT_S, ReadWindow
 from bkctl.quorum.spans import OVERHEAD_BYTES, Extent, ReadLimits, SpanPlanner
-from bkctl.runtime.batches import batched
 from bkctl.runtime.tasks import cancel
 from bkctl.types import LedgerMetadata
 

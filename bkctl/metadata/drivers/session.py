@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Callable, Sequence
+from itertools import batched
 from typing import NamedTuple, TypeVar
 
 from bkctl.errors import MetadataLostError
@@ -10,7 +11,6 @@ from bkctl.metadata.drivers.validation import parent_and_name
 from bkctl.metadata.outage import Outage
 from bkctl.metadata.pace import Pace
 from bkctl.metadata.scan import scan_children
-from bkctl.runtime.batches import batched
 from bkctl.runtime.tasks import cancel
 
 READS_PER_ITERATION = 16  # reads to start before yielding to the event loop

@@ -12,6 +12,7 @@ import math
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from functools import partial
+from itertools import batched
 from operator import methodcaller
 from typing import Any, TypeVar
 
@@ -36,7 +37,6 @@ from bkctl.metadata.drivers.zookeeper_session import ZooKeeperSession, session_n
 from bkctl.metadata.retry import STORE_UNAVAILABLE
 from bkctl.runtime import running_time
 from bkctl.runtime.backoff import Backoff
-from bkctl.runtime.batches import batched
 from bkctl.runtime.tasks import together
 
 T = TypeVar("T")

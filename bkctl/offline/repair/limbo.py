@@ -9,11 +9,11 @@ Source: upstream LedgerMetadataIndex, DataIntegrityCheckImpl.
 from collections.abc import Collection, Iterator
 from contextlib import contextmanager
 from dataclasses import replace
+from itertools import batched
 from pathlib import Path
 
 from bkctl.errors import BookieStartError, CorruptDataError
 from bkctl.formats.index import FLAG_NEEDS_INTEGRITY_CHECK
-from bkctl.runtime.batches import batched
 from bkctl.storage.index import LEDGERS_NAME, LedgersIndex
 
 _BATCH_LEDGERS = 10_000

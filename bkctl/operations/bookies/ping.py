@@ -6,6 +6,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from contextlib import AsyncExitStack
 from dataclasses import dataclass, field
 from functools import partial
+from itertools import batched
 from typing import TYPE_CHECKING
 
 from bkctl.client.factory import temporary_pool
@@ -19,7 +20,6 @@ from bkctl.operations.bookies.common import measure_ms, measured_at_once
 from bkctl.operations.bookies.scratch_ledger import ScratchLedger, scratch_ledger
 from bkctl.operations.progress import ProgressCallback, report_step
 from bkctl.runtime import connection_errors, resolver, running_time
-from bkctl.runtime.batches import batched
 from bkctl.runtime.histogram import Histogram
 from bkctl.runtime.tasks import for_each
 from bkctl.types import Address, BookieId, EntryId

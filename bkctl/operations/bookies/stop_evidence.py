@@ -12,6 +12,7 @@ from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from copy import copy
 from dataclasses import replace
+from itertools import batched
 
 from bkctl.client.read.batch_reads import read_batch
 from bkctl.client.transport.pool import BookiePool
@@ -36,7 +37,6 @@ from bkctl.replicas.checker import ReplicaLister
 from bkctl.replicas.lost_entries import bookies_holding, entries_placed_on
 from bkctl.replicas.reader import BATCH_BYTES, NO_RESPONSE
 from bkctl.replicas.sampling import ReplicaSampler
-from bkctl.runtime.batches import batched
 from bkctl.runtime.tasks import together
 from bkctl.runtime.text import strip_bookie_prefix
 from bkctl.types import INVALID_ENTRY_ID, BookieId, EntryId, LedgerId, LedgerMetadata, MetadataState

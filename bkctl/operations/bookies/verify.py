@@ -9,6 +9,7 @@ from collections.abc import AsyncGenerator, AsyncIterable, AsyncIterator, Awaita
 from contextlib import aclosing
 from dataclasses import dataclass, field
 from functools import partial
+from itertools import batched
 
 from bkctl.autorecovery.components import ReplicationComponents, replication_components
 from bkctl.autorecovery.worker.throttle import ReplicationThrottle
@@ -24,7 +25,6 @@ from bkctl.operations.bookies.recover import find_affected_ledgers, require_know
 from bkctl.operations.progress import ProgressCallback, report_step
 from bkctl.replicas.fragments import LedgerFragment
 from bkctl.replicas.reader import ReplicaReader
-from bkctl.runtime.batches import batched
 from bkctl.runtime.tasks import ConcurrentMap
 from bkctl.types import BookieId, LedgerId
 

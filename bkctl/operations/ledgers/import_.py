@@ -17,6 +17,7 @@ import hashlib
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import AsyncExitStack, contextmanager, nullcontext, suppress
 from dataclasses import dataclass, field, replace
+from itertools import batched
 from math import inf
 from typing import TYPE_CHECKING, BinaryIO, Literal
 
@@ -49,7 +50,6 @@ from bkctl.operations.ledgers.create import attach_writer, check_placement
 from bkctl.operations.ledgers.discard import discard_ledger
 from bkctl.operations.metadata.recording import without_undo
 from bkctl.operations.progress import ProgressCallback, notify, report_step, warn
-from bkctl.runtime.batches import batched
 from bkctl.runtime.tasks import ConcurrentMap, supervised
 from bkctl.runtime.text import count_of
 from bkctl.runtime.threads import in_thread

@@ -10,13 +10,13 @@ import logging
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
+from itertools import batched
 from typing import NamedTuple
 
 from bkctl.errors import BkctlError, IncorrectParameterError
 from bkctl.metadata.ledgers import LedgerResult
 from bkctl.metadata.retry import STORE_UNAVAILABLE
 from bkctl.metadata.store import MetadataStore
-from bkctl.runtime.batches import batched
 from bkctl.server.tasks import BatchQueue, Spawn
 from bkctl.types import LedgerId, LedgerMetadata
 

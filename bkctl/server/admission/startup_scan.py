@@ -10,14 +10,13 @@ import logging
 from array import array
 from collections.abc import Sequence
 from contextlib import aclosing
-from itertools import islice
+from itertools import batched, islice
 
 from bkctl.errors import BkctlError
 from bkctl.metadata.api import SessionState
 from bkctl.metadata.retry import STORE_UNAVAILABLE
 from bkctl.metadata.store import MetadataStore
 from bkctl.runtime.backoff import Backoff
-from bkctl.runtime.batches import batched
 from bkctl.runtime.rate_limiter import RateLimiter
 from bkctl.runtime.tasks import for_each, wait_for
 from bkctl.runtime.text import count_of

@@ -22,6 +22,7 @@ from array import array
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
+from itertools import batched
 from typing import Protocol
 
 import numpy as np
@@ -39,7 +40,6 @@ from bkctl.metadata.ledgers import LedgerManager
 from bkctl.quorum.schedule import RoundRobinSchedule
 from bkctl.runtime.advice import Command
 from bkctl.runtime.backoff import Backoff
-from bkctl.runtime.batches import batched
 from bkctl.runtime.rate_limiter import RateLimiter
 from bkctl.runtime.tasks import for_each
 from bkctl.runtime.text import count_of

@@ -9,12 +9,12 @@ import logging
 from array import array
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
+from itertools import batched
 
 import numpy as np
 
 from bkctl.errors import CorruptDataError, RefusedError
 from bkctl.metadata.deletion_pause import are_deletions_paused
-from bkctl.runtime.batches import batched
 from bkctl.runtime.text import count_of
 from bkctl.runtime.timestamps import now_ms
 from bkctl.server.rollback.reconciler import find_returned

@@ -137,7 +137,7 @@ class Reconciler:
         """
         retained, ledgers = self._retained.ledger_ids, self._store.ledgers
         unindexed = np.setdiff1d(retained, local, assume_unique=True).tolist()
-        reused = [ledger_id for ledger_id in unindexed if await ledgers.exists(ledger_id)]
+        reused = [ledger_id for ledger_id in unindexed if await ledgers.exists(LedgerId(ledger_id))]
         returned = await find_returned(self._retained, ledgers)
         return np.setdiff1d(retained, [*reused, *returned], assume_unique=True)
 

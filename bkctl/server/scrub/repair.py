@@ -16,7 +16,7 @@ import asyncio
 import logging
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
-from itertools import groupby
+from itertools import batched, groupby
 
 from bkctl.errors import (
     BookKeeperError,
@@ -31,7 +31,6 @@ from bkctl.formats.loss_record import LossRecord
 from bkctl.formats.scrub import ENTRY_IDS_MAX, UnrepairedEntries
 from bkctl.formats.scrub_state import ScrubProgress
 from bkctl.quorum.schedule import RoundRobinSchedule
-from bkctl.runtime.batches import batched
 from bkctl.runtime.text import count_of
 from bkctl.server.scrub.environment import ScrubEnvironment
 from bkctl.server.scrub.history import CorruptionHistory
@@ -163,7 +162,7 @@ class EntryRepair:
         descriptor = self._storage.ledgers.get(ledger_id)
         try:
             metadata = (await self._environment.ledgers.read(LedgerId(ledger_id))).value
-        except (NoSuchLedgerOnMetadataServerError, MetadataSerializationError):
+        except NoSuchLedgerOnMetadataServerError, MetadataSerializationError:
             return None
         if descriptor is None:
             return None

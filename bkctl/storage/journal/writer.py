@@ -27,10 +27,9 @@ import threading
 import time
 from collections import deque
 from collections.abc import Callable, Sequence
-from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from bkctl.formats import journal as journal_format
 from bkctl.formats.small_files import ZERO_MARK, LogMark
@@ -78,19 +77,7 @@ class _PythonQueue(queue.SimpleQueue[_Queued | None]):
         deque(map(self.put, appends), maxlen=0)
 
 
-_Queue: TypeAlias = "_PythonQueue | GroupQueue[_Queued]"
-
-
-def _get_within(appends: _Queue, timeout_s: float | None) -> _Queued | None:
-    """Return the next item, or raise `queue.Empty` after the timeout. Only one thread may take items.
-
-    In Python 3.11, `SimpleQueue.get` waits forever if its deadline passes while it consumes a stale wake-up.
-    An attempt that does not wait consumes that wake-up first.
-    """
-    if timeout_s is not None:
-        with suppress(queue.Empty):
-            return appends.get(timeout=0)
-    return appends.get(timeout=timeout_s)
+type _Queue = _PythonQueue | GroupQueue[_Queued]
 
 
 class Journal:
@@ -358,7 +345,7 @@ class Journal:
             return group, True
         timeout_s = self._settings.sync_interval_ms / 1000 if self._unsynced else None
         try:
-            append = _get_within(self._queue, timeout_s)
+            append = self._queue.get(timeout=timeout_s)
         except queue.Empty:
             return [], True
         group = []
@@ -471,7 +458,7 @@ class Journal:
                 self.waits_for_space, self.ending = True, False
             group[:] = self._copied(group)
             try:
-                append = _get_within(self._queue, _NO_SPACE_RETRY_S)
+                append = self._queue.get(timeout=_NO_SPACE_RETRY_S)
             except queue.Empty:
                 continue
             if append is None:

@@ -52,7 +52,7 @@ class FakeZooKeeper:
                     error = self.errors.pop(0) if self.errors else 0
                 answer = _NOTHING if kind == _SASL else _STAT
                 self._send(writer, struct.pack(">iqi", xid, self.zxid, error) + (b"" if error else answer))
-        except (asyncio.IncompleteReadError, ConnectionError):
+        except asyncio.IncompleteReadError, ConnectionError:
             pass
         finally:
             writer.close()
@@ -70,13 +70,9 @@ async def fake_zookeeper(
 ) -> AsyncIterator[FakeZooKeeper]:
     fake = FakeZooKeeper(**options)  # type: ignore[arg-type]
     async with await asyncio.start_server(fake.serve, "127.0.0.1", 0, ssl=tls) as server:
-        # A TLS connection takes several iterations to close, and would otherwise outlive the event loop.
-        # On Python 3.11, `wait_closed` waits for the connections only if it is called before `close`.
-        closed = asyncio.create_task(server.wait_closed())
         fake.hosts = f"127.0.0.1:{server.sockets[0].getsockname()[1]}"
         yield fake
         await stop_accepting(server)
-    await closed
 
 
 class SilentServer:

@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import AsyncIterator, Callable, Sequence
 from dataclasses import dataclass, field, replace
+from itertools import batched
 
 from bkctl.errors import (
     BookieHandleNotAvailableError,
@@ -27,7 +28,6 @@ from bkctl.monitoring.snapshot import (
     StreamRow,
 )
 from bkctl.monitoring.sources.api import Member, RunningCopies
-from bkctl.runtime.batches import batched
 from bkctl.streams.owners import StreamOwner
 from bkctl.types import BookieId, EntryId, LedgerId, LedgerMetadata, MetadataState, Segment, Versioned
 

@@ -3,6 +3,7 @@
 import asyncio
 import sys
 from functools import partial
+from itertools import batched
 from typing import TYPE_CHECKING, Annotated
 
 import typer
@@ -32,7 +33,6 @@ from bkctl.cli.options import global_options, is_dry_run
 from bkctl.cli.render import Column, Row, RowWriter, emit
 from bkctl.cli.traits import Traits
 from bkctl.errors import BadInputError, BkctlError, CorruptDataError
-from bkctl.runtime.batches import batched
 from bkctl.runtime.tasks import map_concurrently
 from bkctl.runtime.timestamps import iso_time
 

@@ -275,7 +275,7 @@ async def test_the_shared_timer_does_not_keep_the_entries_of_a_finished_read(clu
 
 
 async def test_a_recorded_failure_refers_to_no_frames(cluster):
-    """From Python 3.12 on, they would keep all frames of the caller alive, and with them the reader."""
+    """They would keep all frames of the caller alive, and with them the reader."""
     bookie_id, bookie = next(iter(cluster.bookies.items()))
     bookie.down = True
     _, failure = await BatchReader().read(FakeChannel(bookie_id, bookie), 1, range(COUNT), 1000)

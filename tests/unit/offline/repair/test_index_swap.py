@@ -193,7 +193,7 @@ def test_a_kill_at_any_step_leaves_the_old_index_or_the_new_one(tmp_path: Path, 
         current = disk(tmp_path / str(step), [log_bytes(entries_of(5, 3)), log_bytes(entries_of(6, 1))])
         (current / "2.log").write_bytes(log_bytes(entries_of(6, 2)))
         disks.append(current)
-    quiet_fork = "-Wignore:This process:DeprecationWarning"  # since Python 3.12, if a library has a thread
+    quiet_fork = "-Wignore:This process:DeprecationWarning"  # if a library has a thread
     ran = subprocess.run(
         [sys.executable, quiet_fork, "-c", KILLED, name, *map(str, disks)], capture_output=True, check=False
     )
