@@ -4,7 +4,7 @@ import enum
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from itertools import pairwise
-from typing import Generic, NewType, TypeVar
+from typing import NewType
 
 LedgerId = NewType("LedgerId", int)  # non-negative, 64 bits
 EntryId = NewType("EntryId", int)  # non-negative, 64 bits
@@ -12,8 +12,6 @@ BookieId = NewType("BookieId", str)  # a bookie's identity, never a resolved add
 BookieIndex = NewType("BookieIndex", int)  # zero-based position in an ensemble
 
 INVALID_ENTRY_ID = EntryId(-1)  # no entry; in a read request, the last entry on the bookie
-
-T = TypeVar("T")
 
 
 class DigestType(enum.IntEnum):
@@ -155,7 +153,7 @@ class LedgerMetadata:
 
 
 @dataclass(frozen=True, slots=True)
-class Versioned(Generic[T]):
+class Versioned[T]:
     """A value from the metadata store together with its version.
 
     Attributes:

@@ -8,14 +8,12 @@ import time
 from collections import Counter
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
-from typing import TypeVar
 
 from bkctl.client.repair.entry_copier import Salvage
 from bkctl.errors import BkctlError, BookKeeperError, ReadError
 from bkctl.runtime.histogram import Histogram
 from bkctl.types import EntryId
 
-T = TypeVar("T")
 Rejection = BookKeeperError | None
 EntryBodies = dict[EntryId, bytes]
 
@@ -101,7 +99,7 @@ class WorkerStatistics:
         return rejection
 
 
-async def _timed(operation: OperationStats, work: Awaitable[T]) -> T:
+async def _timed[T](operation: OperationStats, work: Awaitable[T]) -> T:
     began_ns = time.perf_counter_ns()
     try:
         result = await work

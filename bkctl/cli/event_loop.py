@@ -13,7 +13,7 @@ import signal
 import sys
 from collections.abc import Callable, Coroutine, Iterator
 from contextvars import ContextVar, copy_context
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 import click
 import typer
@@ -29,8 +29,6 @@ if TYPE_CHECKING:
 
     from bkctl.metadata.session_cache import SessionCache
 
-T = TypeVar("T")
-
 
 class _CommandLoop:
     """The event loop and the metadata sessions of a command or of the REPL. Both start at their first use."""
@@ -44,7 +42,7 @@ class _CommandLoop:
     def outlasts_step(self) -> bool:
         return self.is_shell or self._sessions is not None
 
-    def run(self, coroutine: Coroutine[Any, Any, T], *, busy: bool, shares_sessions: bool) -> T:
+    def run[T](self, coroutine: Coroutine[Any, Any, T], *, busy: bool, shares_sessions: bool) -> T:
         import asyncio
 
         from bkctl.metadata.store import find_session_cache
@@ -112,7 +110,7 @@ def is_in_shell() -> bool:
     return (loop := _command_loop.get()) is not None and loop.is_shell
 
 
-def run(coroutine: Coroutine[Any, Any, T], *, busy: bool = False, follows: bool = False) -> T:
+def run[T](coroutine: Coroutine[Any, Any, T], *, busy: bool = False, follows: bool = False) -> T:
     """Run `coroutine` to completion. `busy` selects uvloop, which is faster but takes longer to start.
 
     The first step that opens a metadata session selects the loop for the later ones; see `Traits.busy`.
@@ -138,14 +136,14 @@ def run(coroutine: Coroutine[Any, Any, T], *, busy: bool = False, follows: bool 
         return loop.run(_bounded(coroutine, options, loop), busy=busy, shares_sessions=not _is_server())
 
 
-async def _until_permanent_error(coroutine: Coroutine[Any, Any, T]) -> T:
+async def _until_permanent_error[T](coroutine: Coroutine[Any, Any, T]) -> T:
     from bkctl.metadata.identity import ending_on_permanent_errors
 
     async with ending_on_permanent_errors():
         return await coroutine
 
 
-async def _while_output_is_read(coroutine: Coroutine[Any, Any, T]) -> T:
+async def _while_output_is_read[T](coroutine: Coroutine[Any, Any, T]) -> T:
     from bkctl.cli.output_pipe import fail_on_hang_up
     from bkctl.runtime.tasks import supervised
 
@@ -179,7 +177,7 @@ def store_use_of(options: GlobalOptions) -> Iterator[None]:
         yield
 
 
-async def _bounded(coroutine: Coroutine[Any, Any, T], options: GlobalOptions, owner: _CommandLoop) -> T:
+async def _bounded[T](coroutine: Coroutine[Any, Any, T], options: GlobalOptions, owner: _CommandLoop) -> T:
     import asyncio
 
     loop, me = asyncio.get_running_loop(), asyncio.current_task()

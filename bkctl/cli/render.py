@@ -13,7 +13,7 @@ import json
 import sys
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
-from typing import TextIO, TypeVar
+from typing import TextIO
 
 import click
 
@@ -32,8 +32,6 @@ from bkctl.cli.rows.table import use_color as use_color
 from bkctl.errors import BadInputError, BkctlError
 from bkctl.filters.conditions import column_of
 from bkctl.formats.long_names import natural_sort_key
-
-Name = TypeVar("Name", bound=str)
 
 NO_RESULTS = "no results"
 
@@ -102,7 +100,7 @@ def screen_limit(count: int) -> int:
     return count if sys.stdout.isatty() else sys.maxsize
 
 
-def sort_for_output(names: Iterable[Name]) -> list[Name]:
+def sort_for_output[Name: str](names: Iterable[Name]) -> list[Name]:
     """Sort names naturally on a terminal, and lexicographically for scripts, which rely on that order."""
     return sorted(names, key=natural_sort_key) if sys.stdout.isatty() else sorted(names)
 

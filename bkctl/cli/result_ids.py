@@ -4,9 +4,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass, field
-from typing import Any, TypeVar
-
-Row = TypeVar("Row", bound=Mapping[str, Any])
+from typing import Any
 
 _ID_KEYS = ("ledger_id", "stream", "bookie_id")
 _IDS_MAX = 2  # enough to tell one from several
@@ -34,7 +32,7 @@ def collected_ids() -> Iterator[ResultIds]:
         _result.reset(token)
 
 
-def noting_ids(key: str, rows: Iterable[Row]) -> Iterable[Row]:
+def noting_ids[Row: Mapping[str, Any]](key: str, rows: Iterable[Row]) -> Iterable[Row]:
     """Pass on rows that are about to be printed. `key` is their first column."""
     result = _result.get()
     if result is None or key not in _ID_KEYS:
@@ -43,7 +41,7 @@ def noting_ids(key: str, rows: Iterable[Row]) -> Iterable[Row]:
     return _noted(key, rows, result.ids)
 
 
-def _noted(key: str, rows: Iterable[Row], found: set[str]) -> Iterator[Row]:
+def _noted[Row: Mapping[str, Any]](key: str, rows: Iterable[Row], found: set[str]) -> Iterator[Row]:
     for row in rows:
         if len(found) < _IDS_MAX and row.get(key) is not None:
             found.add(str(row[key]))

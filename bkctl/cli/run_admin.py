@@ -1,7 +1,7 @@
 """Runs a method of `BookKeeperAdmin`, or a function of `bkctl.operations`, for a command."""
 
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from bkctl.cli.context import metadata_store, open_admin
 from bkctl.cli.event_loop import run
@@ -11,10 +11,8 @@ if TYPE_CHECKING:
     from bkctl.metadata.store import MetadataStore
     from bkctl.operations import BookKeeperAdmin, ProgressCallback
 
-T = TypeVar("T")
 
-
-def run_admin(
+def run_admin[T](
     uri: str, operation: "Callable[[BookKeeperAdmin, ProgressCallback], Awaitable[T]]", *, busy: bool = False
 ) -> T:
     """Run the operation, and show its progress. `busy` is as for `run`."""
@@ -27,7 +25,7 @@ def run_admin(
     return run(in_session(), busy=busy)
 
 
-def run_on_store(uri: str, operation: "Callable[[MetadataStore], Awaitable[T]]", **options: Any) -> T:
+def run_on_store[T](uri: str, operation: "Callable[[MetadataStore], Awaitable[T]]", **options: Any) -> T:
     """Run an operation that has no public method, with `metadata_store`'s options."""
 
     async def in_session() -> T:

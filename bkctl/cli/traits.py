@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -11,7 +11,6 @@ from bkctl.runtime.advice import Advice
 if TYPE_CHECKING:
     from bkctl.cli.rows.columns import Column
 
-Function = TypeVar("Function", bound=Callable[..., Any])
 
 _ROW_OPTIONS = ("--sort", "--filter", "--limit")
 OUTPUT_OPTIONS = ("--output", "--columns", *_ROW_OPTIONS, "--no-headers", "--query", "--color")
@@ -112,7 +111,7 @@ class Traits:
     mistaken_as: tuple[str, ...] = ()
     advice: Mapping[str, str | Advice] = field(default_factory=dict)
 
-    def __call__(self, function: Function) -> Function:
+    def __call__[Function: Callable[..., Any]](self, function: Function) -> Function:
         vars(function)["traits"] = self
         return function
 

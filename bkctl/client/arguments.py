@@ -17,11 +17,9 @@ import operator
 import os
 from collections.abc import Callable, Collection, Iterable, Mapping
 from types import NoneType, UnionType
-from typing import Any, BinaryIO, ForwardRef, NewType, TypeVar, Union, get_args, get_origin
+from typing import Any, BinaryIO, ForwardRef, NewType, Union, get_args, get_origin
 
 from bkctl.errors import InvalidArgumentError
-
-T = TypeVar("T")
 
 _STRINGS = (str, bytes, bytearray)
 _INT_MAX = (1 << 63) - 1
@@ -78,7 +76,7 @@ def _plain_number(value: Any) -> float:
         if hasattr(value, "__index__"):
             return int(operator.index(value))
         plain: float = value.__float__()  # float() would parse text
-    except (AttributeError, TypeError, ValueError):
+    except AttributeError, TypeError, ValueError:
         raise _MismatchError(value) from None
     if math.isnan(plain):
         raise _MismatchError(value, "NaN")
@@ -316,7 +314,7 @@ def _declared_rule(annotation: object, default: object, function: Callable[..., 
     return optional(rule, default) if isinstance(default, str) or default in (0, ()) else rule
 
 
-def checked(**rules: Rule) -> Callable[[T], T]:
+def checked[T](**rules: Rule) -> Callable[[T], T]:
     """Check the arguments of a function, or of every public method that a class defines.
 
     A rule is derived when its parameter is first passed, so decorating costs almost nothing. The function

@@ -17,7 +17,7 @@ from collections.abc import Awaitable, Callable, Collection, Mapping
 from contextlib import AbstractContextManager, nullcontext
 from functools import partial
 from types import TracebackType
-from typing import TYPE_CHECKING, ForwardRef, Self, TypedDict, TypeVar, Unpack
+from typing import TYPE_CHECKING, ForwardRef, Self, TypedDict, Unpack
 from weakref import WeakSet
 
 from bkctl.client.arguments import (
@@ -83,8 +83,6 @@ else:  # `get_type_hints` resolves these through the lazy exports of the package
 
 _CREATOR_TOKENS = (1 << 63) - 2
 
-T = TypeVar("T")
-W = TypeVar("W", bound="LedgerWriter")
 
 _checked_creation = checked(
     ensemble_size=POSITIVE_INT, write_quorum_size=POSITIVE_INT, ack_quorum_size=POSITIVE_INT
@@ -328,7 +326,7 @@ class BookKeeper:
             deferred_sync=deferred_sync,
         )
 
-    async def _new_writer(
+    async def _new_writer[W: LedgerWriter](
         self,
         kind: type[W],
         schedule: RoundRobinSchedule,
@@ -395,7 +393,7 @@ class BookKeeper:
         )
         return self._adopt(writer)
 
-    def _adopt(self, writer: W) -> W:
+    def _adopt[W: LedgerWriter](self, writer: W) -> W:
         """Let the writer end with this client, and return its handle for the program."""
         self._writers.add(writer)
         return writer._handle_for(self)
@@ -430,7 +428,7 @@ class BookKeeper:
                     raise
             await self.chooser.pause()
 
-    async def _retry_store(self, operation: Callable[[], Awaitable[T]]) -> T:
+    async def _retry_store[T](self, operation: Callable[[], Awaitable[T]]) -> T:
         """Run a metadata operation, and retry it for up to `open_timeout_ms` if the store is unavailable."""
         try:
             return await self._metadata.ledgers.retry_policy(self.settings.store_patience_ms).call(operation)

@@ -7,7 +7,7 @@ import threading
 from collections.abc import AsyncIterator, Coroutine, Iterator
 from concurrent.futures import CancelledError, Future
 from contextlib import suppress
-from typing import Any, TypeVar
+from typing import Any
 
 from bkctl.errors import ClientClosedError, IllegalOperationError
 from bkctl.runtime.ending import close_all, process_is_ending, rush, twin, when_dropped
@@ -16,8 +16,6 @@ from bkctl.runtime.threads import try_start
 
 _CANCEL_AGAIN_S = 1  # a cancelled task may wait again while it cleans up
 _DRIVE_AGAIN_S = 0.01
-
-T = TypeVar("T")
 
 
 class LoopThread:
@@ -55,7 +53,7 @@ class LoopThread:
         self._loop.run_until_complete(self._cancel_all())
         self._loop.close()
 
-    def wait(self, coroutine: Coroutine[Any, Any, T]) -> T:
+    def wait[T](self, coroutine: Coroutine[Any, Any, T]) -> T:
         """Run a coroutine on the loop and return its result.
 
         If the wait is interrupted, for example by KeyboardInterrupt, the coroutine is cancelled.
@@ -91,7 +89,7 @@ class LoopThread:
             finally:
                 self._driving.release()
 
-    def _submit(self, coroutine: Coroutine[Any, Any, T]) -> Future[T]:
+    def _submit[T](self, coroutine: Coroutine[Any, Any, T]) -> Future[T]:
         # These checks precede the lock, because the thread that holds it may no longer run.
         if os.getpid() != self._pid:
             raise ClientClosedError(
@@ -138,7 +136,7 @@ class LoopThread:
             await asyncio.wait(tasks, timeout=_CANCEL_AGAIN_S)
         await self._loop.shutdown_asyncgens()
 
-    def open(self, opening: Coroutine[Any, Any, T]) -> T:
+    def open[T](self, opening: Coroutine[Any, Any, T]) -> T:
         """Run the coroutine that creates the wrapped object, and stop the loop if it fails."""
         try:
             return self.wait(opening)
@@ -181,7 +179,7 @@ class LoopThread:
         else:
             self.release(exiting)
 
-    def iterate(self, source: AsyncIterator[T]) -> Iterator[T]:
+    def iterate[T](self, source: AsyncIterator[T]) -> Iterator[T]:
         """Yield the items of an asynchronous iterator. The loop finalizes one that is left unfinished."""
 
         async def following() -> list[T]:

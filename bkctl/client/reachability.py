@@ -5,7 +5,7 @@ Commands and administrative operations use this. Readers and writers do not, bec
 
 import asyncio
 from collections.abc import Awaitable, Sequence
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from bkctl.errors import BookiesUnreachableError, BookKeeperError, ClientClosedError, RefusedError
 from bkctl.quorum.reachability import Failure, Unreachable, find_unreachable
@@ -15,7 +15,6 @@ from bkctl.types import BookieId
 if TYPE_CHECKING:
     from bkctl.client.bookkeeper import BookKeeper
 
-T = TypeVar("T")
 
 _PROBES_AT_ONCE = 512  # if packets are dropped, each probe lasts for a whole timeout
 # The first bookie has this long before the others are probed too. The round trips cover its lookup and TLS.
@@ -71,7 +70,7 @@ async def require_bookies(client: "BookKeeper") -> None:
         raise BookiesUnreachableError(str(unreachable))
 
 
-async def with_bookies(client: "BookKeeper", query: Awaitable[T]) -> T:
+async def with_bookies[T](client: "BookKeeper", query: Awaitable[T]) -> T:
     """Await a query that changes nothing beside `require_bookies`, so that the check adds no round trip.
 
     BookiesUnreachableError ends the query. It also replaces its result, its refusal or a bookie's error,
@@ -81,7 +80,7 @@ async def with_bookies(client: "BookKeeper", query: Awaitable[T]) -> T:
     try:
         async with supervised(lambda: asyncio.shield(check)):
             result = await query
-    except (BookKeeperError, RefusedError):
+    except BookKeeperError, RefusedError:
         await check
         raise
     else:

@@ -15,16 +15,16 @@ import sys
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
 from contextlib import AbstractAsyncContextManager
 from types import GenericAlias, TracebackType
-from typing import TYPE_CHECKING, Any, Concatenate, Generic, Never, ParamSpec, Self, TypeVar, cast, get_args
+from typing import TYPE_CHECKING, Any, Concatenate, Never, Self, TypeVar, cast, get_args
 
 from bkctl.client.loop_thread import LoopThread
 
-P = ParamSpec("P")
-T = TypeVar("T")
-_Function = TypeVar("_Function", bound=Callable[..., Any])
+type _AsyncMethod[**P, T] = Callable[Concatenate[Any, P], Coroutine[Any, Any, T]]
+type _Method[**P, T] = Callable[Concatenate[Wrapper[Any], P], T]
+
+# These are not type parameters, because those would make `Generic` a base of the wrappers.
+_Wrapped = TypeVar("_Wrapped")
 _Writer = TypeVar("_Writer", bound=AbstractAsyncContextManager[Any, None])
-_AsyncMethod = Callable[Concatenate[Any, P], Coroutine[Any, Any, T]]
-_Method = Callable[Concatenate["Wrapper[Any]", P], T]
 
 if TYPE_CHECKING:
     from typing import Generic as _Generic
@@ -36,10 +36,10 @@ else:
         __class_getitem__ = classmethod(GenericAlias)
 
 
-class Wrapper(_Generic[T]):
+class Wrapper(_Generic[_Wrapped]):
     """The base of the blocking classes, which holds an asyncio object and the loop that it belongs to."""
 
-    def __init__(self, loop: LoopThread, wrapped: T) -> None:
+    def __init__(self, loop: LoopThread, wrapped: _Wrapped) -> None:
         self._loop = loop
         self._wrapped = wrapped
 
@@ -66,7 +66,7 @@ class WriterWrapper(Wrapper[_Writer]):
         self._loop.exit_context(self._wrapped.__aexit__(kind, error, trace), error)
 
 
-class Forwarded(property, Generic[T]):
+class Forwarded[T](property):
     """A read-only property of the wrapped object. It is read on the caller's thread, also after a close."""
 
     def __init__(self, original: Callable[[Any], T] | property) -> None:
@@ -81,33 +81,33 @@ class Forwarded(property, Generic[T]):
         def __set__(self, instance: object, value: Never, /) -> None: ...
 
 
-def waiting(method: _AsyncMethod[P, T]) -> _Method[P, T]:
+def waiting[**P, T](method: _AsyncMethod[P, T]) -> _Method[P, T]:
     """Derive a method that waits for the result."""
     return _derived(method, LoopThread.wait)
 
 
-def immediate(method: Callable[Concatenate[Any, P], T]) -> _Method[P, T]:
+def immediate[**P, T](method: Callable[Concatenate[Any, P], T]) -> _Method[P, T]:
     """Derive a thread-safe method, which runs on the caller's thread, also after a close."""
     return _derived(method, lambda _loop, result: cast(T, result))
 
 
-def releasing(method: _AsyncMethod[P, None]) -> _Method[P, None]:
+def releasing[**P](method: _AsyncMethod[P, None]) -> _Method[P, None]:
     """Derive a method that only releases resources, and therefore does nothing once the client is closed."""
     return _derived(method, LoopThread.release)
 
 
-def opening(method: _AsyncMethod[P, Any], handle: Callable[[LoopThread, Any], T]) -> _Method[P, T]:
+def opening[**P, T](method: _AsyncMethod[P, Any], handle: Callable[[LoopThread, Any], T]) -> _Method[P, T]:
     """Derive a method that waits for a new handle, and wraps it in the blocking class `handle`."""
     return _derived(method, lambda loop, call: handle(loop, loop.wait(call)), returns=handle)
 
 
-def iterating(method: Callable[Concatenate[Any, P], AsyncIterator[T]]) -> _Method[P, Iterator[T]]:
+def iterating[**P, T](method: Callable[Concatenate[Any, P], AsyncIterator[T]]) -> _Method[P, Iterator[T]]:
     """Derive a method whose iterator waits for each item."""
     item = get_args(method.__annotations__["return"])[0]
     return _derived(method, LoopThread.iterate, returns=GenericAlias(Iterator, item))
 
 
-def standalone(function: Callable[P, Coroutine[Any, Any, T]]) -> Callable[P, T]:
+def standalone[**P, T](function: Callable[P, Coroutine[Any, Any, T]]) -> Callable[P, T]:
     """Derive the function of a static method. Each call runs on an event loop of its own."""
 
     def call(*args: P.args, **kwargs: P.kwargs) -> T:
@@ -120,7 +120,7 @@ def standalone(function: Callable[P, Coroutine[Any, Any, T]]) -> Callable[P, T]:
     return _described(call, function)
 
 
-def _derived(
+def _derived[**P, T](
     method: Callable[Concatenate[Any, P], Any], run: Callable[[LoopThread, Any], T], returns: object = None
 ) -> _Method[P, T]:
     name = method.__name__  # the wrapped object may belong to a subclass that overrides the method
@@ -131,7 +131,9 @@ def _derived(
     return _described(call, method, returns)
 
 
-def _described(function: _Function, original: Callable[..., Any], returns: object = None) -> _Function:
+def _described[Function: Callable[..., Any]](
+    function: Function, original: Callable[..., Any], returns: object = None
+) -> Function:
     """Give `function` the docstring and the signature of `original`, optionally with another result type.
 
     `functools.wraps` would also set `__wrapped__`, from which `Mock(spec=...)` infers a coroutine function.

@@ -4,7 +4,7 @@ import math
 import re
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import Field, dataclass, field
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from bkctl.config.file import ALIASES, ConfigValues
 from bkctl.errors import BadInputError
@@ -15,17 +15,15 @@ HIDDEN = "(hidden)"
 COMMENT = re.compile(r"(^|\s)#|\s(//|;|!)\s")
 """Matches what users intend as a comment after a value. The format has no such comments."""
 
-_Value = TypeVar("_Value")
-
 
 @dataclass(frozen=True, slots=True)
-class Auto(Generic[_Value]):
+class Auto[Value]:
     """The value `auto`, with which the bookie adapts a setting to its disks and its memory.
 
     `nominal` is the value from which it starts. That number in a file is another value, because it is fixed.
     """
 
-    nominal: _Value
+    nominal: Value
 
     def __str__(self) -> str:
         return AUTO
@@ -40,7 +38,7 @@ def accepts_auto(each: Field[Any]) -> bool:
     return is_auto(each.default) or AUTO in each.metadata["words"]
 
 
-def nominal(value: _Value | Auto[_Value]) -> _Value:
+def nominal[Value](value: Value | Auto[Value]) -> Value:
     """Return a fixed value, or the one from which an automatic setting starts."""
     return value.nominal if isinstance(value, Auto) else value
 

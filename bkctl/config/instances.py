@@ -10,7 +10,7 @@ import contextlib
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from bkctl.config.json_file import locked, read_object, write_object
 from bkctl.errors import CorruptDataError
@@ -55,9 +55,6 @@ class Pin:
     ignores_protection: bool = False
 
 
-_Entry = TypeVar("_Entry", KnownCluster, Replacement)
-
-
 def instances_path() -> Path:
     return user_directory("config") / "instances.json"
 
@@ -80,7 +77,7 @@ def read_replacements() -> dict[str, Replacement]:
     """Return the replacements, oldest first. If the file is unreadable, no new cluster is accepted."""
     try:
         return _read(_replacements_path(), Replacement)
-    except (CorruptDataError, OSError):
+    except CorruptDataError, OSError:
         return {}
 
 
@@ -107,7 +104,7 @@ def _replacements_path() -> Path:
     return user_directory("state") / "replacements.json"
 
 
-def _read(path: Path, kind: type[_Entry]) -> dict[str, _Entry]:
+def _read[Entry: (KnownCluster, Replacement)](path: Path, kind: type[Entry]) -> dict[str, Entry]:
     entries = {}
     try:
         for key, values in read_object(path).items():
@@ -121,7 +118,7 @@ def _read(path: Path, kind: type[_Entry]) -> dict[str, _Entry]:
 
 
 @contextlib.contextmanager
-def _edit(path: Path, kind: type[_Entry]) -> Iterator[dict[str, _Entry]]:
+def _edit[Entry: (KnownCluster, Replacement)](path: Path, kind: type[Entry]) -> Iterator[dict[str, Entry]]:
     with locked(path):
         before = _read(path, kind)
         entries = dict(before)

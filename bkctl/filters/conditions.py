@@ -16,13 +16,11 @@ import operator
 import re
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from bkctl.errors import BadInputError
 from bkctl.filters.values import ValueType, parse_amount, parse_flag, parse_period, time_ms_of
 from bkctl.formats.long_names import natural_sort_key
-
-R = TypeVar("R")
 
 OPERATORS = "!=|<=|>=|==|=|<|>|~"
 UNKNOWN = "?"  # displays a missing amount that must not be mistaken for zero
@@ -41,7 +39,7 @@ _ValueTest = Callable[[Any], bool]
 
 
 @dataclass(frozen=True, slots=True)
-class Field(Generic[R]):
+class Field[R]:
     """A column that conditions can refer to.
 
     Attributes:
@@ -67,7 +65,7 @@ def normal_name(name: str) -> str:
     return re.sub(r"[-_ ]+", "_", name.strip().lower())
 
 
-def find_field(name: str, fields: Sequence[Field[R]]) -> Field[R]:
+def find_field[R](name: str, fields: Sequence[Field[R]]) -> Field[R]:
     """Return the field with this key, or else with this title. Raises BadInputError."""
     wanted = normal_name(name)
     for names in (slice(1), slice(1, None)):
@@ -84,7 +82,7 @@ def column_of(expression: str) -> str:
     return "" if match is None else normal_name(match[1])
 
 
-def parse_condition(expression: str, fields: Sequence[Field[R]], now_ms: int) -> Callable[[R], bool]:
+def parse_condition[R](expression: str, fields: Sequence[Field[R]], now_ms: int) -> Callable[[R], bool]:
     """Return a test for rows. Raises BadInputError, and so does the test if the column declares no type."""
     match = _CONDITION.fullmatch(expression)
     if match is None:
@@ -92,7 +90,7 @@ def parse_condition(expression: str, fields: Sequence[Field[R]], now_ms: int) ->
     return _Condition(expression, find_field(match[1], fields), match[2], match[3], now_ms).holds
 
 
-class _Condition(Generic[R]):
+class _Condition[R]:
     def __init__(self, expression: str, field: Field[R], symbol: str, text: str, now_ms: int) -> None:
         self._expression = expression
         self._field = field

@@ -2,14 +2,12 @@
 
 from collections.abc import Callable, Iterable
 from operator import itemgetter
-from typing import Any, TypeVar
+from typing import Any
 
 from bkctl.formats.long_names import natural_sort_key
 
-R = TypeVar("R")
 
-
-def sort_rows(rows: Iterable[R], value_of: Callable[[R], Any], *, descending: bool = False) -> list[R]:
+def sort_rows[R](rows: Iterable[R], value_of: Callable[[R], Any], *, descending: bool = False) -> list[R]:
     """Sort rows by a value. Rows with equal values keep their order.
 
     Numbers precede text, and digits within text are compared as numbers. Rows whose value is missing or empty

@@ -9,16 +9,13 @@ A leading `! ` inverts the whole filter.
 
 import re
 from collections.abc import Callable, Iterator, Sequence
-from typing import TypeVar
 
 from bkctl.filters.conditions import OPERATORS, Field, column_of, normal_name, parse_condition
-
-R = TypeVar("R")
 
 _VALUE = r'"[^"]*"|[0-9.]+ (?:[KMGTP]i)?B(?:/s)?(?!\S)|\S*'  # a size is displayed with a space
 
 
-def parse_filter(text: str, fields: Sequence[Field[R]], now_ms: int) -> Callable[[R], bool]:
+def parse_filter[R](text: str, fields: Sequence[Field[R]], now_ms: int) -> Callable[[R], bool]:
     """Return a test for rows. An invalid pattern is matched as plain text. Raises BadInputError."""
     wanted, inverse = split_inverse(text)
     tests = [
@@ -30,7 +27,7 @@ def parse_filter(text: str, fields: Sequence[Field[R]], now_ms: int) -> Callable
     return lambda row: all(test(row) for test in tests) != inverse
 
 
-def conditions_on(text: str, field: Field[R], fields: Sequence[Field[R]]) -> list[str]:
+def conditions_on[R](text: str, field: Field[R], fields: Sequence[Field[R]]) -> list[str]:
     """Return the conditions of a filter that refer to one of the fields."""
     names = [normal_name(name) for name in field.names]
     return [
@@ -50,7 +47,7 @@ def invert_filter(text: str) -> str:
     return wanted if inverse else f"! {wanted}"
 
 
-def split_terms(text: str, fields: Sequence[Field[R]]) -> Iterator[tuple[str, bool]]:
+def split_terms[R](text: str, fields: Sequence[Field[R]]) -> Iterator[tuple[str, bool]]:
     """Yield each term, and whether it is a condition."""
     titles = [re.escape(normal_name(name)).replace("_", " ") for field in fields for name in field.names]
     name = "|".join([*(title for title in titles if " " in title), r"[^\s<>=!~]+"])
@@ -58,7 +55,7 @@ def split_terms(text: str, fields: Sequence[Field[R]]) -> Iterator[tuple[str, bo
         yield (term[1] + term[2] + term[3].strip('"'), True) if term[2] else (term[0], False)
 
 
-def _word_test(word: str, fields: Sequence[Field[R]]) -> Callable[[R], bool]:
+def _word_test[R](word: str, fields: Sequence[Field[R]]) -> Callable[[R], bool]:
     inverse = word.startswith("!") and len(word) > 1
     pattern = _pattern(word[1:] if inverse else word)
 

@@ -23,7 +23,7 @@ from functools import partial
 from itertools import accumulate, chain, count, repeat
 from operator import eq
 from struct import Struct
-from typing import NamedTuple, TypeVar, cast
+from typing import NamedTuple, cast
 
 from bkctl.errors import DigestMatchError, IncorrectParameterError
 from bkctl.formats.entry_batch import RawEntries, items_of, raw, total_size
@@ -48,8 +48,6 @@ Crc = Callable[..., int]
 
 _Opened = tuple[int, bytes, int, int]  # entry id, payload, LAC, length
 _OpenOne = Callable[[int, int, object], _Opened | None]  # ledger id, entry id, entry
-_Kind = TypeVar("_Kind", bound=tuple[object, ...])
-_Error = TypeVar("_Error", bound=Exception)
 _Digests = Callable[[Iterable[bytes], Iterable[Payload]], Iterable[bytes]]  # of (header, payload) pairs
 
 
@@ -200,7 +198,9 @@ class Digester:
             raise DigestMatchError(f"ledger {ledger_id} entry {entry_id}: got entry {header.entry_id}")
         return body[self._payload_offset :]
 
-    def opener(self, kind: type[_Kind], ledger_id: int) -> Callable[[int, bytes], _Kind | None]:
+    def opener[Kind: tuple[object, ...]](
+        self, kind: type[Kind], ledger_id: int
+    ) -> Callable[[int, bytes], Kind | None]:
         """Return a function that verifies a raw v2 read response, given the entry id and the frame.
 
         It returns the result of `open_one` as a `kind`, or None if the bytes are not exactly one such
@@ -209,7 +209,7 @@ class Digester:
         if self._crc is not None:
             return partial(open_response, kind, self._crc, self.digest_bytes, ledger_id)
 
-        def opened(entry_id: int, frame: bytes) -> _Kind | None:
+        def opened(entry_id: int, frame: bytes) -> Kind | None:
             good = frame.startswith(_response_head(len(frame), ledger_id, entry_id))
             found = self._open_one(ledger_id, entry_id, frame[RESPONSE.size :]) if good else None
             return None if found is None else tuple.__new__(kind, found)
@@ -229,9 +229,9 @@ class Digester:
             *verify_batch(self._digest, self.digest_bytes, ledger_id, entry_ids, raw(entries))
         )
 
-    def unpack(self, kind: type[_Kind], verified: Sequence[bytes]) -> list[_Kind]:
+    def unpack[Kind: tuple[object, ...]](self, kind: type[Kind], verified: Sequence[bytes]) -> list[Kind]:
         """Return the result of `open_one` for each verified entry, as a tuple of this type."""
-        return cast("list[_Kind]", unpack_batch(kind, self._payload_offset, raw(verified)))
+        return cast("list[Kind]", unpack_batch(kind, self._payload_offset, raw(verified)))
 
     def payloads(self, verified: Sequence[bytes]) -> list[bytes]:
         """Return the payload of each verified entry."""
@@ -241,7 +241,9 @@ class Digester:
         """Return the total size of the payloads of verified entries."""
         return total_size(verified) - len(verified) * self._payload_offset
 
-    def error_of(self, response: bytes | _Error, ledger_id: int, entry_id: int) -> DigestMatchError | _Error:
+    def error_of[Error: Exception](
+        self, response: bytes | Error, ledger_id: int, entry_id: int
+    ) -> DigestMatchError | Error:
         """Return why `verify_batch` has found a response invalid, which may itself be an error."""
         if not isinstance(response, bytes):
             return response
@@ -388,9 +390,9 @@ def _response_head(frame_bytes: int, ledger_id: int, entry_id: int) -> bytes:
 
 
 @loop
-def open_response(
-    kind: type[_Kind], crc: Crc, digest_bytes: int, ledger_id: int, entry_id: int, frame: bytes
-) -> _Kind | None:
+def open_response[Kind: tuple[object, ...]](
+    kind: type[Kind], crc: Crc, digest_bytes: int, ledger_id: int, entry_id: int, frame: bytes
+) -> Kind | None:
     """Implement `Digester.opener` for CRC digests."""
     if not frame.startswith(_response_head(len(frame), ledger_id, entry_id)):
         return None
@@ -440,9 +442,11 @@ def verify_batch(
 
 
 @loop
-def unpack_batch(kind: type[_Kind] | None, offset: int, entries: RawEntries) -> list[_Kind | bytes]:
+def unpack_batch[Kind: tuple[object, ...]](
+    kind: type[Kind] | None, offset: int, entries: RawEntries
+) -> list[Kind | bytes]:
     """Implement `Digester.unpack`, or `Digester.payloads` if `kind` is None. Raises ValueError."""
-    found: list[_Kind | bytes] = []
+    found: list[Kind | bytes] = []
     for body in items_of(entries):
         if not isinstance(body, bytes) or not HEADER_BYTES <= offset <= len(body):
             raise ValueError("unpack_batch: expected verified entries")

@@ -7,7 +7,7 @@ that they do not know when they rewrite a node, so the kind of a reservation is 
 
 import json
 from collections.abc import Callable
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from bkctl.errors import CorruptDataError
 from bkctl.formats.bookie_id import is_bookie_id
@@ -17,8 +17,6 @@ from bkctl.types import BookieId
 NODE_BYTES_MAX = 1_000_000  # ZooKeeper's default limit is slightly higher
 OPERATION_PREFIX = "operation:"  # of the token of a reservation that is not a maintenance
 _DELAY_S_MAX = 999_999_999  # the limit of lostBookieRecoveryDelay's format
-
-T = TypeVar("T")
 
 
 class Reservation(NamedTuple):
@@ -157,7 +155,7 @@ def decode_restart(data: bytes) -> RestartRecord:
     return _decode(data, build)
 
 
-def _decode(data: bytes, build: Callable[[Any], T]) -> T:
+def _decode[T](data: bytes, build: Callable[[Any], T]) -> T:
     if len(data) > NODE_BYTES_MAX:
         raise CorruptDataError(f"it has more than {NODE_BYTES_MAX:,} bytes")
     try:
@@ -168,7 +166,7 @@ def _decode(data: bytes, build: Callable[[Any], T]) -> T:
         raise CorruptDataError(f"it is malformed: {error}") from None
 
 
-def _record(kind: type[T], document: Any) -> T:
+def _record[T](kind: type[T], document: Any) -> T:
     fields = vars(kind)["_field_defaults"] | document
     return kind(*(_value(hint, fields[name]) for name, hint in kind.__annotations__.items()))
 

@@ -6,7 +6,7 @@ this module takes 30 ms because of the protobuf runtime.
 Source: upstream BookkeeperProtocol, PacketProcessorBaseV3.
 """
 
-from typing import Any, TypeVar
+from typing import Any
 
 from google.protobuf.message import DecodeError
 
@@ -42,8 +42,6 @@ _NAMES = {
 REQUEST_FIELD: dict[int, Any] = {operation: name + "Request" for operation, name in _NAMES.items()}
 RESPONSE_FIELD: dict[int, Any] = {operation: name + "Response" for operation, name in _NAMES.items()}
 
-M = TypeVar("M", pb.Request, pb.Response)
-
 
 def decode_request(body: bytes) -> pb.Request:
     """Decode a request, and check that it contains the message that its operation requires.
@@ -78,7 +76,7 @@ def decode_add_prefix(start: bytes) -> pb.Request | None:
             at = after if start[at] & 7 == 0 else after + size
         request.addRequest.ParseFromString(start[fields:at] + bytes([_ENTRY_TAG, 0]))
         return request if request.IsInitialized() else None
-    except (DecodeError, IndexError):
+    except DecodeError, IndexError:
         return None
 
 
@@ -116,7 +114,7 @@ def decode_response(body: bytes) -> pb.Response:
     return response
 
 
-def _decode(message: M, body: bytes) -> M:
+def _decode[M: (pb.Request, pb.Response)](message: M, body: bytes) -> M:
     try:
         message.ParseFromString(body)
     except DecodeError as error:

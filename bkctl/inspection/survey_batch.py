@@ -8,15 +8,13 @@ import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Hashable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext
 from contextvars import ContextVar
-from typing import Any, TypeVar
+from typing import Any
 
 from bkctl.client.bookkeeper import BookKeeper
 from bkctl.client.factory import temporary_pool
 from bkctl.client.transport.pool import BookiePool
 from bkctl.replicas.checker import list_timeout_ms
 from bkctl.runtime.tasks import cancel
-
-T = TypeVar("T")
 
 LEDGERS_AT_ONCE = 64
 _SHORT_LEDGER_ENTRIES = 10_000  # the list of a longer ledger would delay the others on its connection
@@ -31,14 +29,14 @@ class _Batch:
         self.reads: set[asyncio.Task[Any]] = set()
         self._unsent: dict[Hashable, asyncio.Task[Any]] = {}
 
-    def read(self, key: Hashable, read: Callable[[], Awaitable[T]]) -> Awaitable[T]:
+    def read[T](self, key: Hashable, read: Callable[[], Awaitable[T]]) -> Awaitable[T]:
         if key not in self._unsent:
             self._unsent[key] = task = asyncio.create_task(self._send(key, read))
             self.reads.add(task)
             task.add_done_callback(self._forget)
         return asyncio.shield(self._unsent[key])
 
-    async def _send(self, key: Hashable, read: Callable[[], Awaitable[T]]) -> T:
+    async def _send[T](self, key: Hashable, read: Callable[[], Awaitable[T]]) -> T:
         await asyncio.sleep(self.client.metadata.tree.pace.round_trip_s * _GATHERING)
         del self._unsent[key]
         return await read()
@@ -64,7 +62,7 @@ async def survey_batch(client: BookKeeper) -> AsyncIterator[None]:
             await cancel(batch.reads)
 
 
-async def shared_read(client: BookKeeper, key: Hashable, read: Callable[[], Awaitable[T]]) -> T:
+async def shared_read[T](client: BookKeeper, key: Hashable, read: Callable[[], Awaitable[T]]) -> T:
     """Return the result of `read`. In a batch, the simultaneous calls with one `key` share it."""
     batch = _batch_of(client)
     return await (read() if batch is None else batch.read(key, read))

@@ -26,7 +26,7 @@ from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from functools import partial
-from typing import TYPE_CHECKING, NamedTuple, TypeVar, cast
+from typing import TYPE_CHECKING, NamedTuple, cast
 
 from bkctl.errors import BadVersionError, NodeExistsError, NoNodeError
 
@@ -34,7 +34,6 @@ if TYPE_CHECKING:
     from bkctl.metadata.outage import Outage
     from bkctl.metadata.pace import Pace
 
-T = TypeVar("T")
 
 ITEMS_AT_ONCE = 128
 """How many items to work on concurrently if each needs its own requests. Plain reads use `scan` instead."""
@@ -301,7 +300,7 @@ class MetadataTree(abc.ABC):
     def expect_scan(self) -> None:  # noqa: B027 # most drivers have nothing to prepare
         """Announce that many nodes will be read soon, so that the driver can prepare in the background."""
 
-    async def in_order(self, *reads: Callable[[], Awaitable[T]]) -> list[T]:
+    async def in_order[T](self, *reads: Callable[[], Awaitable[T]]) -> list[T]:
         """Return the results of reads, of which the store executes each after the one before.
 
         A driver whose store keeps the order of requests needs only one round trip. So each read but the last
@@ -309,7 +308,7 @@ class MetadataTree(abc.ABC):
         """
         return [await read() for read in reads]
 
-    async def after_sync(self, path: str, read: Callable[[], Awaitable[T]]) -> T:
+    async def after_sync[T](self, path: str, read: Callable[[], Awaitable[T]]) -> T:
         """Return the result of `read`, which sees everything that was committed before the call."""
         steps: list[Callable[[], Awaitable[object]]] = [partial(self.sync, path), read]
         return cast("T", (await self.in_order(*steps))[1])

@@ -12,7 +12,7 @@ import secrets
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from bkctl.errors import NoNodeError
 from bkctl.metadata.api import ANY_VERSION, ITEMS_AT_ONCE, MetadataTree
@@ -23,8 +23,6 @@ from bkctl.types import LedgerId
 _FINISHED = b"finished"
 _LOCK_POLL_S = 0.2
 _ID_DIGITS_MAX = 19
-
-T = TypeVar("T")
 
 
 class ImportRecord(NamedTuple):
@@ -101,5 +99,5 @@ class ImportProgress:
         (node,) = await self._retry(partial(self._tree.get_many, [path]))
         return None if node is None else node.data
 
-    async def _retry(self, operation: Callable[[], Awaitable[T]]) -> T:
+    async def _retry[T](self, operation: Callable[[], Awaitable[T]]) -> T:
         return await RetryPolicy(self._tree, self._timeout_ms).call(operation)

@@ -24,7 +24,7 @@ import logging
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextvars import ContextVar
 from functools import partial
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from bkctl.errors import (
     MetadataAccessError,
@@ -46,7 +46,6 @@ if TYPE_CHECKING:
     from bkctl.formats.service_uri import ServiceUri
     from bkctl.metadata.migration_target import MigrationTarget
 
-T = TypeVar("T")
 
 # With any other URI, the brokers may keep BookKeeper's metadata in ZooKeeper, and the copy would go stale.
 _OTHER_SYNTAX = "its metadata URI does not begin with metadata-store:zk:"
@@ -309,7 +308,7 @@ class MigrationGuard(WrappedTree):
         if migration.completed and self._use is not StoreUse.READ_MIGRATED:
             raise self.refusal(migration)
 
-    async def _read(
+    async def _read[T](
         self, read: Callable[[str, Watcher | None], Awaitable[T]], path: str, watcher: Watcher | None
     ) -> T:
         """Read from the store in use, and keep a watcher of the old store so that the switch can fire it."""
@@ -348,7 +347,7 @@ class MigrationGuard(WrappedTree):
 
     # -- writes ----------------------------------------------------------------------------------
 
-    async def _write(self, paths: Sequence[str], write: Callable[[], Awaitable[T]]) -> T:
+    async def _write[T](self, paths: Sequence[str], write: Callable[[], Awaitable[T]]) -> T:
         if self._tree is not self.source:
             assert self.target is not None
             await self.target.finish()

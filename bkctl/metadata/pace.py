@@ -3,11 +3,8 @@
 import asyncio
 import math
 from collections.abc import Awaitable
-from typing import TypeVar
 
 from bkctl.runtime.rate_window import RateWindow
-
-R = TypeVar("R")
 
 REQUEST_BYTES_MIN = 2 << 10  # limits the number of small requests
 WINDOW_BYTES_MAX = 2 << 20
@@ -67,7 +64,7 @@ class Pace:
         """Measure anew, because the next connection may lead to another server."""
         self._round_trip_s, self._window.size = math.inf, min(self._window.size, _WINDOW_BYTES_FIRST)
 
-    async def measure(self, request: Awaitable[tuple[R, int]], expected_bytes: int) -> R:
+    async def measure[R](self, request: Awaitable[tuple[R, int]], expected_bytes: int) -> R:
         """Await a request, which returns a result and its size, and adjust the window."""
         loop = asyncio.get_running_loop()
         sent_s = loop.time()

@@ -7,7 +7,6 @@ afterwards. None of these failures says anything about the data.
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from typing import TypeVar
 
 from bkctl.errors import (
     BkctlError,
@@ -26,8 +25,6 @@ STORE_UNAVAILABLE = (MetadataUnreachableError, MetadataLostError)
 """The errors of a request without a response. A write may have taken effect nevertheless."""
 
 RETRY_DELAY_S, _PAUSE_S_MAX = 0.2, 2.0  # backoff for when no session event signals the recovery
-
-T = TypeVar("T")
 
 
 def is_temporary(error: BaseException) -> bool:
@@ -59,7 +56,7 @@ class RetryPolicy:
         self._retries = retries
         self._backoff = Backoff(RETRY_DELAY_S, _PAUSE_S_MAX)
 
-    async def call(self, operation: Callable[[], Awaitable[T]]) -> T:
+    async def call[T](self, operation: Callable[[], Awaitable[T]]) -> T:
         """Return the result of an operation, which may be invoked several times.
 
         Raises the operation's own errors, those of `wait`, and MetadataUnreachableError if the time limit

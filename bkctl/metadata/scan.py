@@ -10,16 +10,12 @@ The generators read ahead in tasks. A caller that may stop early closes them wit
 from collections.abc import AsyncGenerator, AsyncIterable, Awaitable, Callable, Iterable, Sequence
 from contextlib import aclosing
 from contextvars import ContextVar
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from bkctl.errors import NoNodeError
 from bkctl.metadata.api import MetadataTree, Node, Stat
 from bkctl.metadata.pace import REQUEST_BYTES_MIN, Pace
 from bkctl.runtime.tasks import ConcurrentMap
-
-T = TypeVar("T")
-R = TypeVar("R")
-
 
 _BATCH_NODES, _BATCH_BYTES = 128, 128 << 10
 _NODE_OVERHEAD_BYTES = 128  # its path and its `Stat`
@@ -59,7 +55,7 @@ def scan_nodes(tree: MetadataTree, paths: Iterable[str]) -> AsyncGenerator[list[
     return scan_keys(tree, list(paths), list)
 
 
-async def scan_keys(
+async def scan_keys[T](
     tree: MetadataTree,
     keys: Sequence[T] | AsyncIterable[Sequence[T]],
     paths_of: Callable[[Sequence[T]], Sequence[str]],
@@ -127,7 +123,7 @@ def size_of(nodes: Sequence[Node | None]) -> int:
     return sum([len(node.data) for node in nodes if node is not None]) + len(nodes) * _NODE_OVERHEAD_BYTES
 
 
-def _pipeline(
+def _pipeline[T, R](
     pace: Pace, read: Callable[[T], Awaitable[tuple[R, int]]], requests: AsyncIterable[tuple[T, int]]
 ) -> ConcurrentMap[tuple[T, int], R]:
     """Return the map that calls `read` for each request, which is an argument and its expected bytes."""
@@ -150,6 +146,6 @@ def _pipeline(
     return ConcurrentMap(send, requests, share, weight=weight)
 
 
-async def _each(items: Iterable[T]) -> AsyncGenerator[T]:
+async def _each[T](items: Iterable[T]) -> AsyncGenerator[T]:
     for item in items:
         yield item

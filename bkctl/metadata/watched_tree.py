@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from bkctl.errors import NoNodeError
 from bkctl.metadata.api import ITEMS_AT_ONCE, MetadataTree, Node, SessionState, Stat, Watcher, WatchEvent
@@ -12,7 +12,6 @@ from bkctl.runtime.tasks import cancel, map_concurrently
 
 AGE_S_MAX = 600.0  # this drops unused results, and reveals changed permissions, which fire no watch
 
-T = TypeVar("T")
 
 _Key = tuple[str, str]  # the name of the method, and the path
 
@@ -74,7 +73,7 @@ class WatchedTree(WrappedTree):
     def _uses_cache(self, path: str) -> bool:
         return self._tree.session_state is SessionState.CONNECTED and self._is_cached(path)
 
-    async def _cached(self, key: _Key, read: Callable[[str, Watcher], Awaitable[T]]) -> T | None:
+    async def _cached[T](self, key: _Key, read: Callable[[str, Watcher], Awaitable[T]]) -> T | None:
         """Return the result of `read`, or None if the node is missing. Concurrent callers share a request."""
         now_s = asyncio.get_running_loop().time()
         while (oldest := next(iter(self._entries.items()), None)) and oldest[1].expiry_s <= now_s:
@@ -88,7 +87,9 @@ class WatchedTree(WrappedTree):
             await asyncio.wait([entry.result])  # a cancelled caller leaves the request to the others
         return cast("T | None", entry.result.result())
 
-    async def _read(self, path: str, read: Callable[[str, Watcher], Awaitable[T]], entry: _Entry) -> T | None:
+    async def _read[T](
+        self, path: str, read: Callable[[str, Watcher], Awaitable[T]], entry: _Entry
+    ) -> T | None:
         while True:
             try:
                 return await read(path, entry)
@@ -107,7 +108,7 @@ class WatchedTree(WrappedTree):
             del self._entries[key]
 
 
-def _existing(path: str, found: T | None) -> T:
+def _existing[T](path: str, found: T | None) -> T:
     if found is None:
         raise NoNodeError(f"no metadata node {path}")
     return found

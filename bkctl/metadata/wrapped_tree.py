@@ -2,15 +2,13 @@
 
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from bkctl.metadata.api import MetadataTree, Node, Op, SessionState, Sharding, Stat, Watcher, WatchEvent
 
 if TYPE_CHECKING:
     from bkctl.metadata.outage import Outage
     from bkctl.metadata.pace import Pace
-
-T = TypeVar("T")
 
 
 class WrappedTree(MetadataTree):
@@ -115,14 +113,11 @@ class WrappedTree(MetadataTree):
     def expect_scan(self) -> None:
         self._tree.expect_scan()
 
-    async def in_order(self, *reads: Callable[[], Awaitable[T]]) -> list[T]:
+    async def in_order[T](self, *reads: Callable[[], Awaitable[T]]) -> list[T]:
         return await self._tree.in_order(*reads)
 
 
-Wrapper = TypeVar("Wrapper", bound=WrappedTree)
-
-
-def find_wrapper(tree: MetadataTree, kind: type[Wrapper]) -> Wrapper | None:
+def find_wrapper[Wrapper: WrappedTree](tree: MetadataTree, kind: type[Wrapper]) -> Wrapper | None:
     """Return the outermost wrapper of this class, which may be `tree` itself, or None."""
     while isinstance(tree, WrappedTree):
         if isinstance(tree, kind):
@@ -138,7 +133,7 @@ class RelayedWatches:
         self._tree = tree
         self._pending: dict[Watcher, dict[object, tuple[str, Watcher]]] = {}  # the paths and the relays
 
-    async def read(
+    async def read[T](
         self, read: Callable[[str, Watcher | None], Awaitable[T]], path: str, watcher: Watcher | None
     ) -> T:
         """Call `read`, which is a method of the tree. No watch remains if this raises."""

@@ -8,7 +8,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Hashable, Iterable
 from contextlib import nullcontext
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from bkctl.monitoring.settings import PROBE_ATTEMPTS, travel_s
 from bkctl.monitoring.snapshot import Reading
@@ -18,8 +18,6 @@ from bkctl.runtime.tasks import cancel
 from bkctl.security.faults import fault_of
 
 _SLACK_S = 0.25  # a wait lasts this much beyond a timeout, so that the reading shows it
-
-T = TypeVar("T")
 
 
 def while_store_responds(source: ClusterSource, timeout_ms: int) -> running_time.Timeout:
@@ -105,7 +103,7 @@ class ReadingCache:
         """Cancel all reads in flight."""
         await cancel(self._tasks.values())
 
-    async def _from_store(self, read: Callable[[], Awaitable[T]]) -> T:
+    async def _from_store[T](self, read: Callable[[], Awaitable[T]]) -> T:
         self._store_reads += 1
         try:
             async with while_store_responds(self._source, self._timeout_ms):
@@ -113,7 +111,7 @@ class ReadingCache:
         finally:
             self._store_reads -= 1
 
-    async def _from_bookie(self, read: Callable[[], Awaitable[T]], attempts: int) -> T:
+    async def _from_bookie[T](self, read: Callable[[], Awaitable[T]], attempts: int) -> T:
         permit = self._permits if attempts == 1 else nullcontext()
         async with permit, running_time.timeout(self._bookie_limit_s(attempts)):
             value = await (read() if attempts == 1 else self._first_response(read))
@@ -134,7 +132,7 @@ class ReadingCache:
         if key in self._attempted_ms:  # `keep` may have dropped the key during the read
             self._readings[key] = reading
 
-    async def _first_response(self, read: Callable[[], Awaitable[T]]) -> T:
+    async def _first_response[T](self, read: Callable[[], Awaitable[T]]) -> T:
         """Send another request after each timeout, but keep waiting for the earlier ones."""
         requests: list[asyncio.Future[T]] = []
         try:

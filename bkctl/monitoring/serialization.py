@@ -12,11 +12,9 @@ import operator
 import types
 import typing
 from collections.abc import Callable, Mapping
-from typing import Any, TypeVar, Union, cast, get_args, get_origin
+from typing import Any, Union, cast, get_args, get_origin
 
 from bkctl.errors import CorruptDataError
-
-D = TypeVar("D")
 
 Decoder = Callable[[Any], Any]
 
@@ -33,7 +31,7 @@ def to_document(value: Any) -> Any:
     return value.value if isinstance(value, enum.Enum) else value
 
 
-def from_document(cls: type[D], document: Any) -> D:
+def from_document[D](cls: type[D], document: Any) -> D:
     """Convert a result of `to_document` back to an instance of `cls`. Raises CorruptDataError."""
     kind: Any = cls
     return cast(D, _decoder(kind)(document))

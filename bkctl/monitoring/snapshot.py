@@ -8,7 +8,6 @@ never 0. Remote data is wrapped in a `Reading`, which records its age and the la
 import enum
 from collections.abc import Container, Iterable, Mapping
 from dataclasses import dataclass, field
-from typing import Generic, TypeVar
 
 from bkctl.errors import ConnectionFault
 from bkctl.formats.disk_parts import Capacity, DiskUse, estimate_capacity
@@ -17,11 +16,9 @@ from bkctl.formats.events import Severity as Severity
 from bkctl.formats.scrub import ScrubStatus
 from bkctl.runtime.text import strip_bookie_prefix
 
-T = TypeVar("T")
-
 
 @dataclass(frozen=True, slots=True)
-class Reading(Generic[T]):
+class Reading[T]:
     """The last value that was read successfully, and the outcome of later attempts.
 
     Attributes:

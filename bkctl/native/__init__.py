@@ -12,9 +12,7 @@ import importlib
 import os
 import zlib
 from collections.abc import Callable
-from typing import Any, TypeVar
-
-_Loop = TypeVar("_Loop", bound=Callable[..., Any])
+from typing import Any
 
 DISABLED = "BKCTL_NATIVE=0 disables it"
 
@@ -53,8 +51,8 @@ def _load() -> tuple[object | None, str]:
 compiled, fallback_reason = _load()
 
 
-def loop(function: _Loop) -> _Loop:
+def loop[Loop: Callable[..., Any]](function: Loop) -> Loop:
     """Replace `function` with its compiled counterpart, if there is one."""
     python_implementations[function.__name__] = function
-    chosen: _Loop = getattr(compiled, function.__name__, function)
+    chosen: Loop = getattr(compiled, function.__name__, function)
     return chosen

@@ -6,7 +6,7 @@ one of them is renamed or changes its type.
 """
 
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any, Generic, Protocol, TypeAlias, TypeVar, final, type_check_only
+from typing import Any, Protocol, final, type_check_only
 
 from _typeshed import ReadableBuffer
 
@@ -65,17 +65,15 @@ class _Directory(Protocol):
     def _being_deleted(self) -> set[int]:
         """The ledgers that the flush in progress deletes. Their reads are declined."""
 
-_DirectoryT = TypeVar("_DirectoryT", bound=_Directory)
-
-def serve_reads(
+def serve_reads[DirectoryT: _Directory](
     buffer: ReadableBuffer,
     position: int,
     end: int,
     version2: bool,
     batch_bytes_max: int,
-    directories: tuple[_DirectoryT, ...],
+    directories: tuple[DirectoryT, ...],
     /,
-) -> tuple[int, bytes, int, int, dict[_DirectoryT, list[bytes]], int]:
+) -> tuple[int, bytes, int, int, dict[DirectoryT, list[bytes]], int]:
     """Respond to the run of plain reads at `position` from the write caches and the read caches.
 
     It must run on the event loop, makes no system call, and holds the GIL throughout. Ledger N belongs to
@@ -93,7 +91,7 @@ def serve_reads(
 
 # Reads from entry logs
 
-_Fetched: TypeAlias = tuple[int, bytes, int, int, list[bytes], int]
+type _Fetched = tuple[int, bytes, int, int, list[bytes], int]
 """The number of reads taken, their responses, the count and size of the entries, and the declined reads.
 
 The last item is the duration in ns of the reads that missed the page cache, as far as that is known.
@@ -166,19 +164,17 @@ class _CompiledJob(Protocol):
     def running(self) -> bool: ...
     def withdraw(self) -> None: ...
 
-_Outcome = TypeVar("_Outcome")
-
 @final
-class JobQueue(Generic[_Outcome]):
+class JobQueue[Outcome]:
     """A thread-safe queue of (outcome, job) pairs, whose consumers run each `LocatedFetch` inside `get`."""
 
-    def put(self, item: tuple[_Outcome, Callable[[], object] | _CompiledJob] | None, /) -> None:
+    def put(self, item: tuple[Outcome, Callable[[], object] | _CompiledJob] | None, /) -> None:
         """Queue an item. Raises ValueError for a compiled job that was queued before, or before `fileno`."""
-    def get(self) -> tuple[_Outcome, Callable[[], object]] | None:
+    def get(self) -> tuple[Outcome, Callable[[], object]] | None:
         """Run compiled jobs without the GIL until another item arrives, and return that."""
     def fileno(self) -> int:
         """Return a descriptor that is readable when `finished` has results. Raises OSError."""
-    def finished(self) -> list[tuple[_Outcome, _CompiledJob]]:
+    def finished(self) -> list[tuple[Outcome, _CompiledJob]]:
         """Return the pairs whose compiled jobs have run or were withdrawn since the last call."""
 
 def read_parts(parts: list[tuple[int, int, int]], /) -> list[bytes | int]:
@@ -189,12 +185,11 @@ def read_parts(parts: list[tuple[int, int, int]], /) -> list[bytes | int]:
 
 # The journal
 
-_Buffer: TypeAlias = bytes | bytearray | memoryview
-_Append = TypeVar("_Append", bound=tuple[Sequence[_Buffer], int, object, bool, object])
+type _Buffer = bytes | bytearray | memoryview
 """A journal append: its parts, their total size, a token, whether its sync is deferred, and `placed`."""
 
 @final
-class GroupQueue(Generic[_Append]):
+class GroupQueue[Append: tuple[Sequence[_Buffer], int, object, bool, object]]:
     """The journal's queue, which also performs group commits. Only one thread may take items.
 
     The parts of a queued append must not change, and cannot be resized. Only the event loop may queue
@@ -206,11 +201,11 @@ class GroupQueue(Generic[_Append]):
         """The number of appends that `write_groups` has made durable."""
     @property
     def committed_bytes(self) -> int: ...
-    def put(self, append: _Append | None, /) -> None: ...
-    def put_all(self, appends: list[_Append], /) -> None:
+    def put(self, append: Append | None, /) -> None: ...
+    def put_all(self, appends: list[Append], /) -> None:
         """Queue the appends at once, so that no group starts with only some of them."""
     def empty(self) -> bool: ...
-    def get(self, timeout: float | None = None) -> _Append | None:
+    def get(self, timeout: float | None = None) -> Append | None:
         """Return the next item. Raises `queue.Empty` after `timeout` seconds."""
     def write_groups(
         self,
@@ -277,8 +272,6 @@ def receive_buffer(
 
 # Responses
 
-_Data = TypeVar("_Data")
-
 @final
 class Outbox:
     """The access of other threads to a connection's socket. Only the event loop may call its methods.
@@ -293,14 +286,12 @@ class Outbox:
         Nothing is sent while the transport has unsent bytes, or if more than 16 KiB would be in flight. If
         the kernel still takes only a part, the socket is shut down.
         """
-    def write(self, write: Callable[[_Data], None], data: _Data, /) -> None:
+    def write[Data](self, write: Callable[[Data], None], data: Data, /) -> None:
         """Call a write method of the transport, and prevent sends until that has written everything."""
     def close(self) -> None:
         """Prevent all further sends. Call this before the descriptor is closed."""
 
-_Token = TypeVar("_Token")
-
-def respond_to_adds(tokens: list[_Token], is_busy: bool, /) -> list[_Token]:
+def respond_to_adds[Token](tokens: list[Token], is_busy: bool, /) -> list[Token]:
     """Send the responses of completed journal tokens through their peers' outboxes, and return the others.
 
     It sends none if a token is no `AddResponses`, if a peer has no outbox, or if there are more than four

@@ -1,12 +1,9 @@
 """Enumerates the write quorums of an ensemble."""
 
 from collections.abc import Iterator, Sequence
-from typing import TypeVar
-
-T = TypeVar("T")
 
 
-def write_quorums(members: Sequence[T], write_quorum_size: int) -> Iterator[list[T]]:
+def write_quorums[T](members: Sequence[T], write_quorum_size: int) -> Iterator[list[T]]:
     """Yield the members of the write quorums of the entries 0, 1, ... up to the ensemble size."""
     for start in range(len(members)):
         yield [members[(start + i) % len(members)] for i in range(write_quorum_size)]

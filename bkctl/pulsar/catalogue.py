@@ -12,7 +12,7 @@ import heapq
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from functools import partial
 from itertools import batched
-from typing import NamedTuple, Self, TypeVar
+from typing import NamedTuple, Self
 
 from bkctl.errors import CorruptDataError, MetadataLostError, NotFoundError, RefusedError
 from bkctl.formats.pulsar_migration import decode_flag
@@ -43,7 +43,6 @@ _PARENT_DEPTH_MAX = 4  # of the parents of managed ledgers, below _TOPICS
 _READS_AT_ONCE = 128
 _BATCH_BYTES = 128 << 10  # about 1 KiB for a topic with its cursors
 
-T = TypeVar("T")
 
 Unreadable = CorruptDataError | UnknownMetadataError
 """The error that a listing yields in place of a topic or schema."""
@@ -290,7 +289,7 @@ class Catalogue:
                             yield topic_names.of_schema(path.removeprefix(f"{_SCHEMAS}/")), versions
                 waiting = await walk.below(parents)
 
-    async def _first(self, decode: Callable[[bytes], T | None], path: str) -> T | None:
+    async def _first[T](self, decode: Callable[[bytes], T | None], path: str) -> T | None:
         """Decode the node at `path` from the first cluster that has it."""
         for root in (*self._roots, *self._lists):  # policies are stored beside the cluster list
             node = await root.get(path)
@@ -326,11 +325,11 @@ class Catalogue:
     def _versions(self, root: MetadataRoot, path: str, node: Node) -> list[SchemaVersion]:
         return self._decoded(decode_schemas, root, path, node) if node.data else []
 
-    def _decoded(self, decode: Decoder[T], root: MetadataRoot, path: str, node: Node) -> T:
+    def _decoded[T](self, decode: Decoder[T], root: MetadataRoot, path: str, node: Node) -> T:
         return decode_known(decode, node.data, f"{root.path}/{path}", self._on_unknown)
 
 
-def _in_batches(
+def _in_batches[T](
     tree: MetadataTree, read: Callable[[str], Awaitable[T]], paths: list[str]
 ) -> ConcurrentMap[Sequence[str], list[tuple[str, T]]]:
     """Return the map that reads the paths, with as many batches in flight as the session's window holds."""

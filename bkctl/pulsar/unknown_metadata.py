@@ -1,11 +1,9 @@
 """Distinguishes Pulsar metadata that is valid but unknown, as from a newer release, from corrupt metadata."""
 
 from collections.abc import Callable
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from bkctl.errors import CorruptDataError, RefusedError
-
-T_co = TypeVar("T_co", covariant=True)
 
 UnknownHandler = Callable[[str], None]
 """Receives the description of an unknown node or field. It may raise UnknownMetadataError."""
@@ -18,10 +16,10 @@ class UnknownMetadataError(RefusedError):
         super().__init__(f"{description}; bkctl interprets the metadata of Pulsar up to 5.0.2")
 
 
-class Decoder(Protocol[T_co]):
+class Decoder[T](Protocol):
     """A function of `managed_ledgers`, which rejects unknown fields if `complete` is set."""
 
-    def __call__(self, data: bytes, *, complete: bool) -> T_co: ...
+    def __call__(self, data: bytes, *, complete: bool) -> T: ...
 
 
 def reject(description: str) -> None:
@@ -33,7 +31,7 @@ def ignore(description: str) -> None:
     """Do nothing; this is the handler for results that unknown metadata cannot make wrong."""
 
 
-def decode_known(decode: Decoder[T_co], data: bytes, source: str, on_unknown: UnknownHandler) -> T_co:
+def decode_known[T](decode: Decoder[T], data: bytes, source: str, on_unknown: UnknownHandler) -> T:
     """Decode the known fields, and report the first unknown one. Raises CorruptDataError with `source`."""
     try:
         return decode(data, complete=True)

@@ -11,7 +11,7 @@ import enum
 from collections.abc import Collection, Sequence
 from functools import lru_cache
 from itertools import chain
-from typing import NamedTuple, TypeVar, cast
+from typing import NamedTuple, cast
 
 from bkctl.errors import (
     BookieHandleNotAvailableError,
@@ -23,8 +23,6 @@ from bkctl.native import loop
 from bkctl.quorum.lac import NEGATIVE
 from bkctl.quorum.schedule import RoundRobinSchedule
 from bkctl.types import INVALID_ENTRY_ID, BookieId, BookieIndex, EntryId, LedgerId, LedgerMetadata
-
-_Id = TypeVar("_Id", bound=int)
 
 
 class Entry(NamedTuple):
@@ -97,9 +95,9 @@ def write_sets(schedule: RoundRobinSchedule) -> Sequence[Sequence[BookieIndex]]:
     return tuple(schedule.write_set(EntryId(entry_id)) for entry_id in range(schedule.stripe_count))
 
 
-def ids_on(
-    index: BookieIndex, bookies: Sequence[Collection[BookieIndex]], entry_ids: Sequence[_Id]
-) -> list[_Id]:
+def ids_on[Id: int](
+    index: BookieIndex, bookies: Sequence[Collection[BookieIndex]], entry_ids: Sequence[Id]
+) -> list[Id]:
     """Return those of `entry_ids` that `bookies`, which has the positions of each write set, assigns to one.
 
     >>> ids_on(0, write_sets(RoundRobinSchedule(3, 2, 2)), range(6))
@@ -110,7 +108,7 @@ def ids_on(
 
 
 @loop
-def select_ids(entry_ids: Sequence[_Id], selected: bytes) -> list[_Id]:
+def select_ids[Id: int](entry_ids: Sequence[Id], selected: bytes) -> list[Id]:
     """Return the ids whose byte in `selected`, at the id modulo its length, is not zero."""
     return [entry_id for entry_id in entry_ids if selected[entry_id % len(selected)]]
 

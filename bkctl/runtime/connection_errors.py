@@ -4,11 +4,8 @@ import os
 import re
 import socket
 from collections.abc import Collection, Mapping
-from typing import TypeVar
 
 from bkctl.runtime.text import TIMEOUT_REASON, first_of
-
-Name = TypeVar("Name", bound=str)
 
 _NAMED_MAX = 5  # bookies that one line lists by name
 _NUMBERS = re.compile(r"\[Errno (-?\d+)\]")  # asyncio joins the errors of a host's addresses in one text
@@ -60,7 +57,7 @@ def _words(number: int, host: str) -> str:
     return words[:1].lower() + words[1:]
 
 
-def describe_unresponsive(reasons: Mapping[Name, str]) -> str:
+def describe_unresponsive[Name: str](reasons: Mapping[Name, str]) -> str:
     """Describe unresponsive bookies in one line, grouped by reason."""
     by_reason: dict[str, list[str]] = {}
     for bookie_id, why in reasons.items():

@@ -8,29 +8,26 @@ import asyncio
 from collections.abc import Callable
 from heapq import heapify, heappop, heappush
 from itertools import count
-from typing import Generic, TypeVar
-
-_Item = TypeVar("_Item")
 
 _CANCELLED_MIN = 64  # the heap is cleaned once it has this many cancelled entries, and more than live ones
 
 
-class Deadlines(Generic[_Item]):
+class Deadlines[Item]:
     """Passes each item to `expire` at its deadline, unless it is cancelled. Use it on one event loop.
 
     The timer keeps running after the last deadline is cancelled. It then refers to `expire`, but to no item.
     """
 
-    def __init__(self, expire: Callable[[_Item], None]) -> None:
+    def __init__(self, expire: Callable[[Item], None]) -> None:
         self._expire = expire
-        self._items: dict[int, _Item] = {}  # by ticket
+        self._items: dict[int, Item] = {}  # by ticket
         self._heap: list[tuple[float, int]] = []  # the time and the ticket
         self._tickets = count()
         self._loop: asyncio.AbstractEventLoop | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._timer_s = 0.0
 
-    def add(self, delay_s: float, item: _Item) -> int:
+    def add(self, delay_s: float, item: Item) -> int:
         """Return a ticket for `cancel`."""
         loop = self._loop = self._loop or asyncio.get_running_loop()  # the lookup makes a system call
         at_s, ticket = loop.time() + delay_s, next(self._tickets)

@@ -27,14 +27,12 @@ from collections import OrderedDict
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import suppress
 from functools import cache, partial
-from typing import TypeVar
 
 from bkctl.errors import BkctlError, ClientClosedError
 from bkctl.runtime import running_time
 from bkctl.runtime.tasks import running_loop
 from bkctl.runtime.threads import try_start
 
-T = TypeVar("T")
 Step = Callable[[], Awaitable[object]]
 
 _RUSHED_S = 0.5  # the limit of each step once Ctrl-C has interrupted an end
@@ -221,7 +219,7 @@ def _endings_of_this_loop() -> list[Ending]:
 # -- ends that the program does not ask for ----------------------------------------------------------
 
 
-def twin(original: T) -> T:
+def twin[T](original: T) -> T:
     """Return a second object that shares all attributes with `original`.
 
     A dropped writer, reader or client must end, although its own timers, connections and threads keep it

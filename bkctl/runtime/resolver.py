@@ -19,13 +19,10 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 from bkctl.runtime import running_time
 from bkctl.runtime.connection_errors import NameLookupError
-
-T = TypeVar("T")
-ProtocolType = TypeVar("ProtocolType", bound=asyncio.BaseProtocol)
 
 TIMEOUT_S = 30.0  # enough for a search list whose first name server is down
 _THREADS_MAX = 128  # a lookup waits for a thread only while this many others are in progress
@@ -256,7 +253,7 @@ def _first_qualified(names: list[str]) -> str:
     return next((name for name in names if "." in name), names[0])
 
 
-async def connect(
+async def connect[ProtocolType: asyncio.BaseProtocol](
     factory: Callable[[], ProtocolType], host: str, port: int, proxy: Proxy | None = None
 ) -> tuple[asyncio.Transport, ProtocolType]:
     """Resolve `host`, and connect as the event loop's `create_connection` does. Raises OSError."""
@@ -296,7 +293,7 @@ async def _connected_socket(address: str, port: int) -> socket.socket:
     return connection
 
 
-async def _connect_to_any(host: str, port: int, attempt: Callable[[str, int], Awaitable[T]]) -> T:
+async def _connect_to_any[T](host: str, port: int, attempt: Callable[[str, int], Awaitable[T]]) -> T:
     addresses = await resolve(host)
     if len(addresses) == 1:
         return await attempt(addresses[0], port)

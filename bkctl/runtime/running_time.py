@@ -11,7 +11,7 @@ user's total wait use asyncio's timers, because they concern real time.
 import asyncio
 from collections.abc import Awaitable, Callable, Collection
 from types import TracebackType
-from typing import Any, Self, TypeVar
+from typing import Any, Self
 
 _STEPS = 10
 _STEP_S_MIN = 0.05  # shorter delays are ordinary scheduling
@@ -19,8 +19,6 @@ _TOLERANCE = 1.1  # in steps; every timer is slightly late
 _STALL = 2.0  # in steps
 _STALL_WEIGHT = 0.1  # in steps; not 0, so that timeouts also expire in a process that stalls constantly
 _RESOLUTION_S = 1e-6
-
-T = TypeVar("T")
 
 
 def step_of(timeout_s: float) -> float:
@@ -172,7 +170,7 @@ def _delay_until(when_s: float | None) -> float | None:
     return None if when_s is None else when_s - asyncio.get_running_loop().time()
 
 
-async def wait_for(work: Awaitable[T], timeout_s: float) -> T:
+async def wait_for[T](work: Awaitable[T], timeout_s: float) -> T:
     """Return the result of `work`, or cancel it and raise TimeoutError."""
     async with timeout(timeout_s):
         return await work

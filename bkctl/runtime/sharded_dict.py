@@ -6,18 +6,15 @@ distributed round-robin, all shards would become full at the same moment.
 """
 
 from collections.abc import Iterator, MutableMapping
-from typing import Any, TypeVar, overload
+from typing import Any, overload
 
 from bkctl.native.extension import NEIGHBOURS
 
 _PARTS = 1021  # a prime, so that keys with a common stride still reach every shard
 _ONE_DICT_MAX = 100_000  # copying this many keys takes 5 ms
 
-T = TypeVar("T")
-V = TypeVar("V")
 
-
-class ShardedDict(MutableMapping[int, V]):
+class ShardedDict[V](MutableMapping[int, V]):
     """Stores key N in `parts[N // NEIGHBOURS % len(parts)]`. Iteration proceeds shard by shard."""
 
     __slots__ = ("parts",)
@@ -37,7 +34,7 @@ class ShardedDict(MutableMapping[int, V]):
     @overload
     def get(self, key: int, /) -> V | None: ...
     @overload
-    def get(self, key: int, /, default: V | T) -> V | T: ...
+    def get[T](self, key: int, /, default: V | T) -> V | T: ...
     def get(self, key: int, /, default: Any = None) -> Any:
         return self.parts[key // NEIGHBOURS % _PARTS].get(key, default)
 
@@ -58,6 +55,6 @@ class ShardedDict(MutableMapping[int, V]):
         return sum(map(len, self.parts))
 
 
-def dict_for(count: int) -> MutableMapping[int, V]:
+def dict_for[V](count: int) -> MutableMapping[int, V]:
     """Return an empty mapping for about `count` keys: a plain dict if that is small enough."""
     return ShardedDict() if count > _ONE_DICT_MAX else {}

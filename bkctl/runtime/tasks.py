@@ -4,12 +4,7 @@ import asyncio
 from collections import deque
 from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Coroutine, Iterable, Sequence
 from contextlib import asynccontextmanager, suppress
-from typing import Any, Generic, Self, TypeVar, overload
-
-T = TypeVar("T")
-R = TypeVar("R")
-U = TypeVar("U")
-V = TypeVar("V")
+from typing import Any, Self, overload
 
 
 def running_loop() -> asyncio.AbstractEventLoop | None:
@@ -62,7 +57,7 @@ async def supervised(monitor: Callable[[], Awaitable[object]]) -> AsyncIterator[
         raise failures.pop()
 
 
-class ConcurrentMap(Generic[T, R]):
+class ConcurrentMap[T, R]:
     """Calls a function for each item in a task. Enter it with `async with`, and iterate over the results.
 
     At most `at_once` calls are running or have an unconsumed result, and an item is read only when its call
@@ -175,7 +170,7 @@ async def _cancel_once(tasks: "Sequence[asyncio.Future[Any]]") -> None:
         raise asyncio.CancelledError
 
 
-async def for_each(
+async def for_each[T](
     function: Callable[[T], Awaitable[object]],
     items: Iterable[T],
     at_once: int,
@@ -188,7 +183,7 @@ async def for_each(
             pass
 
 
-async def map_concurrently(
+async def map_concurrently[T, R](
     function: Callable[[T], Awaitable[R]], items: Iterable[T], at_once: int, *, finish_started: bool = False
 ) -> list[R]:
     """Run the calls as `for_each` does, and return their results in the order of `items`."""
@@ -203,11 +198,11 @@ async def map_concurrently(
 
 
 @overload
-async def together(a: Awaitable[T], b: Awaitable[R], /) -> tuple[T, R]: ...
+async def together[T, R](a: Awaitable[T], b: Awaitable[R], /) -> tuple[T, R]: ...
 @overload
-async def together(a: Awaitable[T], b: Awaitable[R], c: Awaitable[U], /) -> tuple[T, R, U]: ...
+async def together[T, R, U](a: Awaitable[T], b: Awaitable[R], c: Awaitable[U], /) -> tuple[T, R, U]: ...
 @overload
-async def together(
+async def together[T, R, U, V](
     a: Awaitable[T], b: Awaitable[R], c: Awaitable[U], d: Awaitable[V], /
 ) -> tuple[T, R, U, V]: ...
 @overload

@@ -12,10 +12,7 @@ from concurrent.futures import Executor, Future
 from contextvars import copy_context
 from functools import partial
 from queue import SimpleQueue
-from typing import Any, ParamSpec, TypeVar
-
-P = ParamSpec("P")
-T = TypeVar("T")
+from typing import Any
 
 
 def try_start(thread: threading.Thread) -> bool:
@@ -29,7 +26,7 @@ def try_start(thread: threading.Thread) -> bool:
     return True
 
 
-async def in_thread(function: Callable[..., T], /, *arguments: Any, abandon: bool = False) -> T:
+async def in_thread[T](function: Callable[..., T], /, *arguments: Any, abandon: bool = False) -> T:
     """Run a blocking function on a new thread, as `asyncio.to_thread` would on a pooled one.
 
     The thread is a daemon if the event loop's thread is one, or with `abandon`, which is for calls that may
@@ -45,7 +42,7 @@ class _ThreadPerCall(Executor):
     def __init__(self, daemon: bool | None) -> None:
         self._daemon = daemon
 
-    def submit(self, function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
+    def submit[**P, T](self, function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
         future: Future[T] = Future()
         job = partial(_run, future, partial(function, *args, **kwargs))
         if not try_start(threading.Thread(target=job, name="bkctl-call", daemon=self._daemon)):
@@ -65,7 +62,7 @@ class SerialExecutor(Executor):
     def __del__(self) -> None:
         self._jobs.put(None)
 
-    def submit(self, function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
+    def submit[**P, T](self, function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
         if self._shut_down:
             raise RuntimeError(f"{self._thread.name} is shut down")
         if self._has_thread is None:
@@ -93,7 +90,7 @@ def _serve(jobs: SimpleQueue[Callable[[], None] | None]) -> None:
         del job  # an idle thread must not keep the owner of its executor alive
 
 
-def _run(future: Future[T], call: Callable[[], T]) -> None:
+def _run[T](future: Future[T], call: Callable[[], T]) -> None:
     if future.set_running_or_notify_cancel():
         try:
             future.set_result(call())

@@ -10,14 +10,12 @@ import os
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
-from typing import Generic, TypeVar
 from weakref import WeakMethod
 
 from bkctl.errors import BadInputError
 
 log = logging.getLogger(__name__)
 
-T = TypeVar("T")
 FileStamp = tuple[int, ...]
 
 POLL_INTERVAL_S = 5.0
@@ -49,7 +47,7 @@ def poll_periodically(check: Callable[[], object]) -> None:
         loop.call_later(POLL_INTERVAL_S, again)
 
 
-class ReloadingFile(Generic[T]):
+class ReloadingFile[T]:
     """Holds the result of parsing a file with `read` in `content`. Call `refresh` before each use.
 
     The constructor raises BadInputError if the file is initially invalid.

@@ -38,7 +38,7 @@ from dataclasses import dataclass, replace
 from functools import partial
 from operator import attrgetter
 from pathlib import Path
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from bkctl.config.bookie import MIB, BookieSettings
 from bkctl.config.fields import is_auto, nominal
@@ -53,7 +53,6 @@ from bkctl.storage.mounts import FileSystem, Pool, Space, file_system_of, find_q
 _INDEX_RESERVE_BYTES = 64 * MIB  # for flushing memtables and compacting their files
 
 _limits_of = attrgetter("disk_usage_max", "disk_usage_low", "entry_log_room_bytes", "index_room_bytes")
-_Result = TypeVar("_Result")
 
 
 @dataclass(frozen=True, slots=True)
@@ -316,7 +315,7 @@ class DiskMonitor:
             sibling_bytes=pool.total_bytes - report.total_bytes if is_dataset else 0,
         )
 
-    def _run(self, check: Callable[[str], _Result], path: str) -> _Result:
+    def _run[Result](self, check: Callable[[str], Result], path: str) -> Result:
         return check(path) if self._threads is None else self._threads.run(path, check, path)
 
     def _measure_space(self, path: str) -> tuple[int, int]:

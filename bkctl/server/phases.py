@@ -11,7 +11,6 @@ from contextlib import AsyncExitStack, ExitStack
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
-from typing import TypeVar, TypeVarTuple
 
 from bkctl.config.bookie import BookieSettings
 from bkctl.config.memory_budget import MemoryBudget
@@ -56,9 +55,6 @@ from bkctl.storage.store_history import StoreHistory
 from bkctl.storage.unchecked import mark_unchecked
 from bkctl.types import BookieId
 
-_Arguments = TypeVarTuple("_Arguments")
-_Result = TypeVar("_Result")
-
 
 @dataclass(frozen=True, slots=True)
 class BookieContext:
@@ -73,7 +69,9 @@ class BookieContext:
     tasks: BookieTasks
     exits: AsyncExitStack
 
-    async def run_step(self, step: Callable[[*_Arguments], _Result], *arguments: *_Arguments) -> _Result:
+    async def run_step[*Arguments, Result](
+        self, step: Callable[[*Arguments], Result], *arguments: *Arguments
+    ) -> Result:
         """Run a blocking step of the startup or the shutdown. Both may be abandoned at any point."""
         return await run_in(self.threads.control, step, *arguments, on_cancel=Cancel.ABANDON)
 

@@ -3,11 +3,10 @@
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Coroutine
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 log = logging.getLogger(__name__)
 
-_Item = TypeVar("_Item")
 
 Spawn = Callable[[Coroutine[Any, Any, None]], asyncio.Task[None]]
 """Runs a task until it ends or the bookie stops; see `BookieTasks.spawn`."""
@@ -44,16 +43,16 @@ class BookieTasks:
             self.fail(error)
 
 
-class BatchQueue(Generic[_Item]):
+class BatchQueue[Item]:
     """Passes items to `serve` in a background task. Those that arrive meanwhile form the next batch."""
 
-    def __init__(self, spawn: Spawn, serve: Callable[[list[_Item]], Awaitable[None]]) -> None:
+    def __init__(self, spawn: Spawn, serve: Callable[[list[Item]], Awaitable[None]]) -> None:
         self._spawn = spawn
         self._serve = serve
-        self._items: list[_Item] = []
+        self._items: list[Item] = []
         self._is_running = False
 
-    def put(self, item: _Item) -> None:
+    def put(self, item: Item) -> None:
         self._items.append(item)
         if not self._is_running:
             self._is_running = True

@@ -7,14 +7,13 @@ from concurrent.futures import Executor, Future, InvalidStateError
 from contextlib import suppress
 from functools import partial
 from queue import SimpleQueue
-from typing import TYPE_CHECKING, Any, Protocol, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Protocol, cast
 
 from bkctl.native import extension
 
 if TYPE_CHECKING:
     from bkctl.native._loops import JobQueue
 
-_Result = TypeVar("_Result")
 # Without the compiled queue, there are no compiled jobs either, and only `put` and `get` are called.
 _JobQueue = cast("type[JobQueue[Outcome]]", extension.JobQueue or SimpleQueue)
 
@@ -54,9 +53,9 @@ class DiskExecutor(Executor):
         self._unfinished: dict[Outcome, int] = {}  # with the number of ticks for which each has run
         self._closed = self._abandoned = False
 
-    def submit(self, fn: Callable[..., _Result], /, *args: Any, **kwargs: Any) -> Future[_Result]:
+    def submit[Result](self, fn: Callable[..., Result], /, *args: Any, **kwargs: Any) -> Future[Result]:
         """Queue a job. After `abandon` or `shutdown`, its future fails with OSError."""
-        future: Future[_Result] = Future()
+        future: Future[Result] = Future()
         self.enqueue(future, partial(fn, *args, **kwargs))
         return future
 
@@ -93,7 +92,7 @@ class DiskExecutor(Executor):
                 del self._unfinished[future]
         return finished
 
-    def call(self, fn: Callable[..., _Result], /, *args: Any) -> _Result:
+    def call[Result](self, fn: Callable[..., Result], /, *args: Any) -> Result:
         """Run a job, and block until it ends or is abandoned. A job of this executor must not call this."""
         return self.submit(fn, *args).result()
 

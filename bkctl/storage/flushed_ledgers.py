@@ -5,15 +5,13 @@ from bisect import bisect_right
 from collections.abc import Iterator
 from itertools import groupby
 from operator import itemgetter
-from typing import Any, TypeVar
+from typing import Any
 
 from bkctl.native import loop
 from bkctl.native.extension import NEIGHBOURS
 from bkctl.native.ledger_state import LedgerState
 from bkctl.storage.index.keys import Keys
 from bkctl.storage.ledger_descriptor import Descriptor
-
-_L = TypeVar("_L", bound=LedgerState)
 
 
 def split_between_ledgers(keys: Keys, count: int) -> Iterator[Keys]:
@@ -27,9 +25,9 @@ def split_between_ledgers(keys: Keys, count: int) -> Iterator[Keys]:
 
 
 @loop
-def note_flushed(
-    keys: Keys, ledgers: tuple[dict[int, _L], ...], deleted: set[int], has_superseded: bool, /
-) -> list[_L]:
+def note_flushed[L: LedgerState](
+    keys: Keys, ledgers: tuple[dict[int, L], ...], deleted: set[int], has_superseded: bool, /
+) -> list[L]:
     """Raise each ledger's `flushed_entry_id`, and return the ledgers whose id may have been reused.
 
     Entries may be those of a new ledger with the same id if they came without a check of the metadata, or if

@@ -1,7 +1,7 @@
 """The in-memory state of one ledger on a bookie. `ledger_states` creates and owns these objects."""
 
 import gc
-from typing import TYPE_CHECKING, Any, Generic, TypeVar
+from typing import TYPE_CHECKING, Any
 from weakref import ref
 
 from bkctl.formats import index as fmt
@@ -15,10 +15,8 @@ if TYPE_CHECKING:
 _STATES_MAX = 1000
 _ENTRY_ID_MAX = (1 << 63) - 1
 
-Directory = TypeVar("Directory")  # DirectoryStorage, whose module imports this one
 
-
-class Descriptor(LedgerState, Generic[Directory]):
+class Descriptor[Directory](LedgerState):  # a DirectoryStorage, whose module imports this one
     """The state of one ledger. Only the event loop changes it, except that flushes set `flushed_entry_id`.
 
     Attributes:
@@ -97,7 +95,7 @@ class SharedStates:
         return self._keys.setdefault(master_key, master_key)
 
 
-def load_ledgers(
+def load_ledgers[Directory](
     directory: Directory, index: "LedgersIndex", shared: SharedStates
 ) -> ShardedDict[Descriptor[Directory]]:
     """Load every ledger from the index.

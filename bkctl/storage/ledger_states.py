@@ -6,7 +6,7 @@ therefore recorded when it is made, and `ledger_ids` is meant for other threads.
 
 from array import array
 from collections.abc import Callable
-from typing import Generic, NamedTuple, cast
+from typing import NamedTuple, cast
 
 import numpy as np
 from numpy.typing import NDArray
@@ -18,7 +18,7 @@ from bkctl.runtime.sharded_dict import ShardedDict
 from bkctl.storage.flushed_ledgers import flag_repeated, note_flushed
 from bkctl.storage.index import LedgersIndex
 from bkctl.storage.index.keys import Keys
-from bkctl.storage.ledger_descriptor import Descriptor, Directory, SharedStates, load_ledgers
+from bkctl.storage.ledger_descriptor import Descriptor, SharedStates, load_ledgers
 from bkctl.storage.ledger_ids import LedgerIds, ascending_ids
 from bkctl.storage.tombstones import Tombstones
 
@@ -34,7 +34,7 @@ class LedgerChanges(NamedTuple):
     old_tombstones: list[int]  # the ledgers whose tombstone is removed
 
 
-class LedgerStates(Generic[Directory]):
+class LedgerStates[Directory]:
     """The part of `DirectoryStorage` that manages ledger states.
 
     Attributes:

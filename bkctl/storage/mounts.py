@@ -18,15 +18,13 @@ import re
 from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from bkctl.storage.fs import Fs
 
 _MOUNTS = Path("/proc/self/mountinfo")
 _DRIFT_SHARE = 0.01  # of a dataset's size, by which its free space may change while the others are measured
 _RECHECKS = 3  # of the free space, before directories on one file system count as separate
-
-_Key = TypeVar("_Key")
 
 
 @dataclass(frozen=True, slots=True)
@@ -106,20 +104,22 @@ def file_system_of(directory: Path, device: int) -> FileSystem:
     return FileSystem(device, mount.source.partition("/")[0] if mount.file_system == "zfs" else "")
 
 
-def find_quotas(spaces: Mapping[_Key, Space], measure_free: Callable[[_Key], int]) -> dict[_Key, _Key | None]:
+def find_quotas[Key](
+    spaces: Mapping[Key, Space], measure_free: Callable[[Key], int]
+) -> dict[Key, Key | None]:
     """Return the first directory with the same quota for each, or None if its file system is not divided.
 
     Directories whose free space differs are measured again in turn, because a write or a deletion between two
     measurements also causes a difference. Raises what `measure_free` raises.
     """
-    quotas: dict[_Key, _Key | None] = dict.fromkeys(spaces)
+    quotas: dict[Key, Key | None] = dict.fromkeys(spaces)
     for file_system in dict.fromkeys(space.file_system for space in spaces.values()):
         samples = {key: [each.free_bytes] for key, each in spaces.items() if each.file_system == file_system}
         if len({first for (first,) in samples.values()}) == 1:
             continue
         for key in [*samples] * _RECHECKS:
             samples[key].append(measure_free(key))
-        firsts: dict[_Key, _Key] = {}
+        firsts: dict[Key, Key] = {}
         for key, own in samples.items():
             firsts[key] = next((each for each in firsts.values() if not _differ(own, samples[each])), key)
         if len({*firsts.values()}) > 1:
@@ -133,7 +133,7 @@ def _differ(one: Sequence[int], other: Sequence[int]) -> bool:
     return gap > max(max(one) - min(one), max(other) - min(other))
 
 
-def pools_of(spaces: Mapping[_Key, Space], quotas: Mapping[_Key, _Key | None]) -> dict[_Key, Pool]:
+def pools_of[Key](spaces: Mapping[Key, Space], quotas: Mapping[Key, Key | None]) -> dict[Key, Pool]:
     """Return the pool of each directory, given the result of `find_quotas`. Performs no I/O."""
     limits = {key: (space.file_system, quotas.get(key)) for key, space in spaces.items()}
     # If quotas of different sizes count as one pool, diskUsageThreshold is reached first in the largest.

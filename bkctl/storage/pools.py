@@ -11,12 +11,8 @@ import asyncio
 import enum
 from collections.abc import Callable
 from concurrent.futures import Executor
-from typing import TypeVar, TypeVarTuple
 
 from bkctl.storage.disk_executor import DiskExecutor
-
-_Arguments = TypeVarTuple("_Arguments")
-_Result = TypeVar("_Result")
 
 
 class Cancel(enum.Enum):
@@ -29,16 +25,16 @@ class Cancel(enum.Enum):
     """The task waits for the call, so that the locks that it holds still cover the call."""
 
 
-def start_in(
-    pool: Executor, call: Callable[[*_Arguments], _Result], *arguments: *_Arguments
-) -> asyncio.Future[_Result]:
+def start_in[*Arguments, Result](
+    pool: Executor, call: Callable[[*Arguments], Result], *arguments: *Arguments
+) -> asyncio.Future[Result]:
     """Queue a call for a caller that waits for several things. Cancelling the future abandons the call."""
     return asyncio.get_running_loop().run_in_executor(pool, call, *arguments)
 
 
-async def run_in(
-    pool: Executor, call: Callable[[*_Arguments], _Result], *arguments: *_Arguments, on_cancel: Cancel
-) -> _Result:
+async def run_in[*Arguments, Result](
+    pool: Executor, call: Callable[[*Arguments], Result], *arguments: *Arguments, on_cancel: Cancel
+) -> Result:
     """Run a blocking call on a thread of `pool`, and return its result."""
     if on_cancel is Cancel.ABANDON:
         return await start_in(pool, call, *arguments)
@@ -52,9 +48,9 @@ async def run_in(
         del future  # its error would form a cycle with this frame
 
 
-async def run_alone(
-    name: str, call: Callable[[*_Arguments], _Result], *arguments: *_Arguments, on_cancel: Cancel
-) -> _Result:
+async def run_alone[*Arguments, Result](
+    name: str, call: Callable[[*Arguments], Result], *arguments: *Arguments, on_cancel: Cancel
+) -> Result:
     """Run a rare call that accesses no directory of the bookie on a thread of its own."""
     pool = DiskExecutor(1, name)
     try:

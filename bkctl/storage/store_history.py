@@ -4,7 +4,6 @@ import logging
 from bisect import bisect_left
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import TypeVar
 
 import numpy as np
 from numpy.typing import NDArray
@@ -20,7 +19,6 @@ log = logging.getLogger(__name__)
 DELETED_RANGES_MAX = 100_000
 
 LedgerIdArray = NDArray[np.int64]
-_Decoded = TypeVar("_Decoded")
 _NO_IDS = np.empty(0, np.int64)
 
 
@@ -125,7 +123,7 @@ class StoreHistory:
         ranges = np.column_stack((firsts[np.append(0, gaps + 1)], lasts[np.append(gaps, -1)]))
         self._deleted = self._save(fmt.DELETED_NAME, ranges.ravel())
 
-    def _load(self, name: str, decode: Callable[[bytes], _Decoded], default: _Decoded) -> _Decoded:
+    def _load[Decoded](self, name: str, decode: Callable[[bytes], Decoded], default: Decoded) -> Decoded:
         path = self._directory / name
         if not self._fs.exists(path):
             return default

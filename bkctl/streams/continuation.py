@@ -5,12 +5,9 @@ import logging
 import math
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from typing import TypeVar
 
 from bkctl.errors import BkctlError, ClientClosedError
 from bkctl.streams.outage import Outage, is_transient
-
-T = TypeVar("T")
 
 log = logging.getLogger(__name__)
 
@@ -41,7 +38,7 @@ class Continuation:
             self._outage.cause = error
         return True
 
-    async def retry(self, step: Callable[[], Awaitable[T]]) -> T:
+    async def retry[T](self, step: Callable[[], Awaitable[T]]) -> T:
         """Repeat `step` until it succeeds.
 
         Raises:

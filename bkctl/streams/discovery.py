@@ -7,7 +7,7 @@ So the store is searched breadth-first, without the subtrees that are large and 
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from itertools import batched
-from typing import TYPE_CHECKING, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, NamedTuple
 
 from bkctl.errors import ConflictError, CorruptDataError, MetadataAccessError
 from bkctl.formats.rack_map import RACK_MAP_PATH
@@ -24,7 +24,6 @@ GROUP_STREAMS = 256  # streams whose nodes are read together
 GROUPS_AT_ONCE = 8
 SNAPSHOT_ATTEMPTS = 100
 
-T = TypeVar("T")
 
 _PULSAR_TREES = {"managed-ledgers", "admin", "schemas", "loadbalance", "namespace", "counters"}
 
@@ -186,7 +185,7 @@ async def sorted_children(
     return [sorted(names or ()) for names in listed]
 
 
-async def _unless_denied(
+async def _unless_denied[T](
     read: Callable[[Sequence[str]], Awaitable[Sequence[T]]], paths: Sequence[str], denied: list[str] | None
 ) -> Sequence[T | None]:
     """Read all paths together, or separately if that is denied. An unreadable path gets None."""

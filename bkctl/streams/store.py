@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Itera
 from contextlib import suppress
 from functools import partial
 from itertools import batched
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from bkctl.errors import (
     BadVersionError,
@@ -42,8 +42,6 @@ _HOME = "<default>"
 _LISTINGS_MAX = 20  # a listing is repeated if a segment is completed while it is read
 
 log = logging.getLogger(__name__)
-
-T = TypeVar("T")
 
 
 def require_transactions(tree: MetadataTree) -> None:
@@ -94,7 +92,7 @@ class StreamStore:
         if self.read_only:
             raise RefusedError("the namespace's context is read-only; nothing was changed")
 
-    async def call(self, operation: Callable[[], Awaitable[T]]) -> T:
+    async def call[T](self, operation: Callable[[], Awaitable[T]]) -> T:
         """Run a metadata operation, and retry it while the store is unavailable."""
         return await RetryPolicy(self.tree, self._timeout_ms).call(operation)
 

@@ -2,7 +2,7 @@
 
 import shlex
 from collections.abc import Iterable, Sequence
-from typing import Any, ClassVar, Generic, TypeVar
+from typing import Any, ClassVar
 
 from rich.text import Text
 from textual import events
@@ -17,8 +17,6 @@ from bkctl.tui.contexts import ContextChoice
 from bkctl.tui.palette import Palette
 from bkctl.tui.preferences import TableLayout
 from bkctl.tui.table import Column, RowTable
-
-R = TypeVar("R")
 
 _BOX = """
 {name} {{ align: center middle; }}
@@ -83,7 +81,7 @@ class Question(ModalScreen[bool]):
             self.dismiss(event.character in ("y", "Y"))
 
 
-class Menu(ModalScreen[R | None], Generic[R]):
+class Menu[R](ModalScreen[R | None]):
     """Lists rows, and returns the chosen one or None on Escape."""
 
     BINDINGS: ClassVar[list[BindingType]] = [Binding("escape,a,c,q", "leave", show=False)]

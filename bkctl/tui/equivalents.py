@@ -6,7 +6,7 @@ Most tables have live columns that no command can filter or sort by. The command
 import json
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Generic, NamedTuple, TypeVar
+from typing import NamedTuple
 
 from bkctl.filters.conditions import column_of
 from bkctl.filters.search import split_inverse
@@ -15,8 +15,6 @@ from bkctl.monitoring.snapshot import LedgerQuery
 from bkctl.runtime.advice import Command
 from bkctl.tui.actions import command_of
 from bkctl.tui.table import RowTable
-
-R = TypeVar("R")
 
 _QUERY_CHARS_MAX = 10_000  # as for --query
 _LEDGER_SORTS = {"entries": "last_entry_id", "segments": "segment_count"}  # the others have the same names
@@ -38,7 +36,7 @@ _NO_ROWS = Equivalent(None, "no row is listed, so there is no command to copy")
 
 
 @dataclass(frozen=True)
-class ListCommand(Generic[R]):
+class ListCommand[R]:
     """The command that lists the same kind of rows as a table.
 
     Attributes:

@@ -7,7 +7,7 @@ import itertools
 import re
 from collections.abc import Callable, Container, Iterable, Sequence
 from dataclasses import dataclass
-from typing import Any, ClassVar, Generic, NamedTuple, TypeVar
+from typing import Any, ClassVar, NamedTuple
 
 from rich.style import Style
 from rich.text import Text
@@ -30,8 +30,6 @@ from bkctl.tui.palette import PALETTES, Palette
 from bkctl.tui.preferences import TableLayout
 from bkctl.tui.strips import strip_of
 
-R = TypeVar("R")
-
 _GAP = 1  # columns between cells
 _CURSOR = 2  # columns for the cursor symbol
 _COMPARED_ROWS = 1_000  # rows whose names are compared to find their common parts
@@ -40,7 +38,7 @@ _SIDEWAYS = 10  # characters by which Left and Right scroll a wide table
 
 
 @dataclass(frozen=True, slots=True)
-class Column(Generic[R]):
+class Column[R]:
     """The definition of a table column.
 
     Attributes:
@@ -93,7 +91,7 @@ class _Placed(NamedTuple):
     gap: int
 
 
-class RowTable(Widget, Generic[R], can_focus=True):
+class RowTable[R](Widget, can_focus=True):
     """A sortable, filterable table. The cursor stays on its row when the rows change."""
 
     BINDINGS: ClassVar[list[BindingType]] = [

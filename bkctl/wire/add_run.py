@@ -12,7 +12,6 @@ The module performs no I/O, and works on buffers that the caller owns.
 
 import struct
 from collections.abc import Callable, Iterator
-from typing import TypeVar
 
 from bkctl.formats import request_v3 as v3
 from bkctl.formats.entry import HEADER
@@ -37,7 +36,6 @@ _FRAME_BYTES_MIN = _KEY_END + 32  # an entry has a header of 32 bytes
 
 _v3_response = v3.AddResponseEncoder().encode
 
-_L = TypeVar("_L", bound=LedgerState)
 
 _Add = tuple[bytes, int, int, int, int, int, bytes]
 """The master key, ledger id, entry id and LAC of an add, the start and end of its entry, and its response."""
@@ -98,18 +96,18 @@ def _end_of_same_plain(
 
 
 @loop
-def take_add_run(
+def take_add_run[L: LedgerState](
     buffer: bytearray,
     position: int,
     end: int,
-    first: _L,
-    ledgers: tuple[dict[int, _L], ...],
+    first: L,
+    ledgers: tuple[dict[int, L], ...],
     journals: int,
     arena: memoryview,
     used: int,
     index: dict[bytes, int],
     last_entry: dict[int, int],
-) -> tuple[int, int, int, bytes, list[_L]]:
+) -> tuple[int, int, int, bytes, list[L]]:
     """Copy the run at `position` into `arena` from offset `used` on, and add it to a `RecordIndex`.
 
     The first frame must be valid for `first_add`, and `first` is its ledger, which the caller has checked.
@@ -134,7 +132,7 @@ def take_add_run(
         return position, used, 0, b"", []
     _, flags, first_key, first_id, _ = first_frame
     view, responses = memoryview(buffer), []
-    raised: dict[int, _L] = {}
+    raised: dict[int, L] = {}
     for master_key, ledger_id, entry_id, lac, entry_start, entry_end, response in _adds(
         buffer, position, end
     ):

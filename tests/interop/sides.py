@@ -9,7 +9,7 @@ import threading
 import time
 from collections.abc import Coroutine, Iterator
 from dataclasses import dataclass
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from bkctl.client.bookkeeper import BookKeeper
 from bkctl.client.writer import LedgerWriter
@@ -22,8 +22,6 @@ SIZE = 100
 OUTSTANDING = 1_000
 _APPENDS_PER_TURN = 50
 _WAIT_S = 240.0
-
-T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
@@ -134,7 +132,7 @@ class BkctlSide:
         self._outcomes: list[asyncio.Future[EntryId]] = []
         self._pipeline: Any = None
 
-    def run(self, coroutine: Coroutine[Any, Any, T]) -> T:
+    def run[T](self, coroutine: Coroutine[Any, Any, T]) -> T:
         return asyncio.run_coroutine_threadsafe(coroutine, self._loop).result(_WAIT_S)
 
     def create(self, shape: Shape = Shape(), *, deferred: bool = False) -> LedgerId:

@@ -8,7 +8,7 @@ import asyncio
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass
 from functools import cache
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from bkctl.errors import BadVersionError, MetadataStoreError, MetadataUnreachableError, NoNodeError
 from bkctl.formats import ledger_metadata, service_info, underreplication
@@ -44,9 +44,6 @@ READONLY = f"{AVAILABLE}/readonly"
 COOKIES = f"{ROOT}/cookies"
 _NOTHING = Stat(0, 0, 0, 0, 0)
 _CHANGES = {MetadataState.OPEN: "change", MetadataState.IN_RECOVERY: "mark", MetadataState.CLOSED: "close"}
-
-
-T = TypeVar("T")
 
 
 @dataclass(slots=True)
@@ -251,7 +248,7 @@ class SimTree(MemoryTree):
     def _called(self, data: bytes) -> str:
         return self.writes[ledger_metadata.decode(data).state]
 
-    async def _write(self, write: Callable[[], T]) -> T:
+    async def _write[T](self, write: Callable[[], T]) -> T:
         """Send a write, which is applied even if its sender dies or the response is lost."""
         node, cluster, pending = self._node, self._cluster, self._expected()
         cluster.writes_in_flight += 1

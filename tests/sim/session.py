@@ -5,7 +5,7 @@ The store expires a session after missed heartbeats. Its owner is notified later
 
 import asyncio
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from bkctl.errors import MetadataLostError, MetadataUnreachableError
 from bkctl.formats import ledger_metadata
@@ -21,8 +21,6 @@ if TYPE_CHECKING:
 
 _TIMEOUT_US_MAX = 40 * MS
 _RESPONSES_KEPT = 20
-
-T = TypeVar("T")
 
 
 class SimSession(SimTree):
@@ -111,7 +109,7 @@ class SimSession(SimTree):
             self._notice_expiry()
         self._require_session()
 
-    async def _write(self, write: Callable[[], T]) -> T:
+    async def _write[T](self, write: Callable[[], T]) -> T:
         self._require_session()
         session_id = self._session_id
 

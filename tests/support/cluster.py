@@ -5,7 +5,7 @@ import json
 from collections.abc import Sequence
 from contextlib import AbstractContextManager, ExitStack
 from pathlib import Path
-from typing import Any, Self, TypeVar
+from typing import Any, Self
 
 from tests.support.bookie_process import BookieProcess, bkctl
 from tests.support.cgroups import ChildGroup
@@ -13,9 +13,6 @@ from tests.support.cpu_quota import CpuQuota
 from tests.support.disks import Disks, Speed, Volume
 from tests.support.link import Link
 from tests.support.memory_limit import MemoryLimit
-
-T = TypeVar("T")
-Group = TypeVar("Group", bound=ChildGroup)
 
 
 class Cluster(Sequence[BookieProcess]):
@@ -96,7 +93,7 @@ class Cluster(Sequence[BookieProcess]):
             bookie.arguments = ["-c", str(conf)]
         return self.adopt(bookie)
 
-    def adopt(self, bookie: T) -> T:
+    def adopt[T](self, bookie: T) -> T:
         """Add another kind of process with the methods of a `BookieProcess`, such as a `JavaBookie`."""
         self._bookies.append(bookie)
         return bookie
@@ -125,7 +122,7 @@ class Cluster(Sequence[BookieProcess]):
         """Run a command like `run`, and return its rows."""
         return json.loads(self.run(*words, "-o", "json", stdin=stdin))["items"]
 
-    def keep(self, resource: AbstractContextManager[T]) -> T:
+    def keep[T](self, resource: AbstractContextManager[T]) -> T:
         """Enter a context that must outlast the bookies, such as a mount."""
         return self._resources.enter_context(resource)
 
@@ -147,7 +144,7 @@ class Cluster(Sequence[BookieProcess]):
         """Give a stopped bookie and its index processes a CPU quota. Raises NoCgroupError."""
         return self._confine(bookie, CpuQuota(cpus, beside=self._groups.get(bookie.name)))
 
-    def _confine(self, bookie: BookieProcess, group: Group) -> Group:
+    def _confine[Group: ChildGroup](self, bookie: BookieProcess, group: Group) -> Group:
         self._groups[bookie.name] = self.keep(group)
         _wrap(bookie, group.prefix)
         return group

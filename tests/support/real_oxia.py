@@ -9,7 +9,7 @@ import socket
 import subprocess
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from pathlib import Path
-from typing import Any, Self, TypeVar
+from typing import Any, Self
 
 import yaml
 
@@ -29,8 +29,6 @@ _SHARDS = 3  # in each namespace
 _TIMEOUT_S = 180
 _STEADY_STATE = 1  # a ShardStatus in the coordinator's status file
 _DEPTH_MAX = 10
-
-T = TypeVar("T")
 
 
 class RealOxia:
@@ -96,7 +94,7 @@ class RealOxia:
     def delete(self, key: str, namespace: str = "default") -> None:
         self._with_tree(lambda tree: tree.delete(key, ANY_VERSION), namespace)
 
-    def _with_tree(self, action: Callable[[OxiaTree], Awaitable[T]], namespace: str, server: int = 0) -> T:
+    def _with_tree[T](self, action: Callable[[OxiaTree], Awaitable[T]], namespace: str, server: int = 0) -> T:
         async def run() -> T:
             tree = OxiaTree(self._public[server], namespace, session_timeout_ms=_TIMEOUT_S * 1000)
             try:

@@ -9,11 +9,9 @@ import heapq
 import selectors
 import time
 from collections.abc import Coroutine, Iterator
-from typing import Any, TypeVar
+from typing import Any
 
 import pytest
-
-T = TypeVar("T")
 
 _SLICE_S_MAX = 0.02
 _SLICE_S_MIN = 0.001  # so that timers also fire in a loop that never waits
@@ -41,7 +39,7 @@ class InstantLoop(asyncio.SelectorEventLoop):
         super()._run_once()
 
 
-def run_instantly(coroutine: Coroutine[Any, Any, T]) -> T:
+def run_instantly[T](coroutine: Coroutine[Any, Any, T]) -> T:
     """Run `coroutine` like `asyncio.run`, in an `InstantLoop`."""
     with asyncio.Runner(loop_factory=InstantLoop) as runner:
         return runner.run(coroutine)

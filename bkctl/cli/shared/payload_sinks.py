@@ -2,7 +2,7 @@
 
 import sys
 from collections.abc import Callable, Iterable, Sequence
-from typing import Annotated, Any, Generic, TypeVar
+from typing import Annotated, Any
 
 import typer
 
@@ -26,14 +26,13 @@ EntryPer = Annotated[
     ),
 ]
 
-Item = TypeVar("Item")
 """What belongs to each payload: a record, or the id of an entry."""
 
-Fields = Callable[[Sequence[Item], list[int]], dict[str, list[Any]]]
+type Fields[Item] = Callable[[Sequence[Item], list[int]], dict[str, list[Any]]]
 """Returns the fields that precede the payload, by column, for items and the lengths of their payloads."""
 
 
-class RawPayloadSink(Generic[Item]):
+class RawPayloadSink[Item]:
     """Prints the payloads of the selected rows as raw bytes.
 
     Attributes:
@@ -76,7 +75,7 @@ class RawPayloadSink(Generic[Item]):
         return frame_entries(payloads, self._framing)
 
 
-class PayloadRowSink(Generic[Item]):
+class PayloadRowSink[Item]:
     """Prints a row for each item in the format of -o, with `payload` or `payload_hex` as its last field.
 
     Attributes:

@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterable, Awaitable, Iterable
 from contextlib import aclosing
-from typing import Protocol, Self, TypeVar
+from typing import Protocol, Self
 
 from bkctl.client.read.window import ReadWindow
 from bkctl.quorum.spans import OVERHEAD_BYTES
@@ -23,15 +23,12 @@ class Preloadable(Protocol):
     async def preload(self) -> Self: ...
 
 
-T = TypeVar("T", bound=Preloadable)
-
-
 def size_in_memory(metadata: LedgerMetadata) -> int:
     """Return the memory that all entries of a closed ledger need."""
     return metadata.length + (metadata.last_entry_id + 1) * OVERHEAD_BYTES
 
 
-async def preload_ledgers(ledgers: Iterable[T], bytes_max: int) -> AsyncGenerator[T, None]:
+async def preload_ledgers[T: Preloadable](ledgers: Iterable[T], bytes_max: int) -> AsyncGenerator[T, None]:
     """Yield the ledgers in order, opened and preloaded. The caller must finish each before the next."""
     window, released, held_bytes = ReadWindow(), asyncio.Event(), 0
 

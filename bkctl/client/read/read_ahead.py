@@ -10,7 +10,7 @@ from collections.abc import AsyncGenerator, Callable, Coroutine, Iterable, Itera
 from contextlib import aclosing
 from functools import partial
 from itertools import batched
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from bkctl.client.read.window import DISTANT_S, ReadWindow
 from bkctl.quorum.spans import OVERHEAD_BYTES, Extent, ReadLimits, SpanPlanner
@@ -21,10 +21,8 @@ GROWTH_MAX = 8  # of the number of batches, for distant bookies
 _SAMPLED_BATCHES = 8  # while the window limits nothing, one of this many is measured, which saves CPU
 _PLANNED_IDS_MAX = 16_384  # taken from an iterator at once
 
-T = TypeVar("T")
 
-
-class ReadAhead(Generic[T]):
+class ReadAhead[T]:
     """One pass over ascending entries of a ledger. `T` is the result of reading a batch."""
 
     def __init__(

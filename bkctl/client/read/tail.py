@@ -5,9 +5,7 @@ from collections.abc import AsyncGenerator, Callable, Coroutine, Iterator
 from contextlib import AbstractContextManager, contextmanager, suppress
 from dataclasses import dataclass
 from operator import attrgetter
-from typing import Any, TypeVar
-
-T = TypeVar("T")
+from typing import Any
 
 
 @dataclass(slots=True)
@@ -18,7 +16,7 @@ class TailPosition:
     ended: bool = False
 
 
-class Tail(AsyncGenerator[T, None]):
+class Tail[T](AsyncGenerator[T, None]):
     """Resumes at the next item after a cancellation or an error.
 
     A plain generator is exhausted after either, which its caller would mistake for the end of the data.
@@ -46,7 +44,7 @@ class Tail(AsyncGenerator[T, None]):
         await self._entries.aclose()
 
 
-class DirectTail(Tail[T]):
+class DirectTail[T](Tail[T]):
     """A `Tail` for items so cheap that a Python call for each would take a fifth of the time.
 
     Its generator receives a context manager, inside which `anext` goes to the generator directly.

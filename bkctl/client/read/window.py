@@ -3,7 +3,6 @@
 import asyncio
 from collections.abc import Callable
 from functools import partial
-from typing import TypeVar
 
 from bkctl.runtime.rate_window import RateWindow, Ticket
 
@@ -12,8 +11,6 @@ _INITIAL_BYTES, _BYTES_MIN = 1 << 20, 256 << 10
 _BYTES_MAX = 1 << 30  # the callers bound their memory
 _QUEUE_S = 1.0  # well below the timeouts of other requests on the link, such as a session's heartbeats
 _TOLERANCE = 1.25  # low, because even the least latency may consist mostly of a transfer
-
-T = TypeVar("T")
 
 
 class ReadWindow(RateWindow):
@@ -31,7 +28,7 @@ class ReadWindow(RateWindow):
         bytes_per_s = self.size / (_TOLERANCE * self.least_latency_s + _QUEUE_S)
         return int(2 * self.least_latency_s * bytes_per_s)  # twice, so that a higher rate can show
 
-    def track(
+    def track[T](
         self, read: asyncio.Task[T], expected_bytes: int, size_of: Callable[[T], int] | None = None
     ) -> asyncio.Task[T]:
         """Count a read until it ends, and return it. `size_of` returns the actual size of its result."""
@@ -50,7 +47,7 @@ class ReadWindow(RateWindow):
         while not self.has_room:
             await self.wait_for_release()
 
-    def _on_done(self, ticket: Ticket, size_of: Callable[[T], int] | None, read: asyncio.Task[T]) -> None:
+    def _on_done[T](self, ticket: Ticket, size_of: Callable[[T], int] | None, read: asyncio.Task[T]) -> None:
         self._released.set()
         if read.cancelled() or read.exception() is not None:
             self.cancel(ticket)

@@ -16,7 +16,7 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from math import inf
 from operator import itemgetter
-from typing import Any, Generic, Protocol, TypeVar, cast
+from typing import Any, Protocol, cast
 
 from bkctl.client.transport.add_pacer import AddPacer
 from bkctl.client.transport.handshake import NO_CREDENTIALS, Credentials, connect
@@ -50,10 +50,7 @@ class WireProtocol(Protocol):
     def forget(self, request_id: int) -> None: ...
 
 
-M = TypeVar("M", bound=WireProtocol)
-
-
-class BookieConnection(asyncio.Protocol, Generic[M]):
+class BookieConnection[M: WireProtocol](asyncio.Protocol):
     """Connects to a bookie, writes requests, and dispatches responses and timeouts.
 
     `on_add` receives the responses to adds. `on_lost` is called once when the connection fails, but not after

@@ -17,7 +17,7 @@ import re
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, MutableSet, Sequence
 from contextlib import aclosing
 from functools import cached_property, partial
-from typing import Any, TypeVar
+from typing import Any
 
 from bkctl.errors import (
     BadVersionError,
@@ -56,8 +56,6 @@ _ROOT_RECORD: Message = {"version": {}}
 _KEYS_PER_ITERATION = 5_000
 _PARENTS_MAX = 1_000  # each has up to 10,000 ledgers
 
-T = TypeVar("T")
-
 
 def _stat(version: Message) -> Stat:
     count, created_ms = version.get("modifications_count", 0), version.get("created_ms", 0)
@@ -80,7 +78,7 @@ def _status(result: Message, *expected: Status) -> int:
     return status
 
 
-async def _all(calls: Iterable[Coroutine[Any, Any, T]]) -> list[T]:
+async def _all[T](calls: Iterable[Coroutine[Any, Any, T]]) -> list[T]:
     """Run calls concurrently. The first failure cancels the others."""
     tasks = [asyncio.create_task(call) for call in calls]
     try:
@@ -203,7 +201,7 @@ class OxiaTree(OxiaSession):
                 items += message[response.fields[0].name]
         return items
 
-    async def _on_all_shards(self, call: Callable[[Shard], Coroutine[Any, Any, T]]) -> list[T]:
+    async def _on_all_shards[T](self, call: Callable[[Shard], Coroutine[Any, Any, T]]) -> list[T]:
         shards = self._connection.shards
         results = await _all(map(call, shards.shards))
         if self._connection.shards.by_id.keys() != shards.by_id.keys():

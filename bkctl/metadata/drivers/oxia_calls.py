@@ -8,7 +8,7 @@ import asyncio
 import os
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator
 from contextlib import contextmanager
-from typing import Any, TypeVar
+from typing import Any
 
 os.environ.setdefault("GRPC_VERBOSITY", "NONE")  # gRPC's socket messages duplicate bkctl's errors
 
@@ -42,8 +42,6 @@ _INITIALIZATION_TIMEOUTS = 3  # the coordinator reaches a started server only af
 _COMPLETION_S = 0.05
 _SYNC = {"key": "/bkctl-sync", "expected_version_id": 1 << 62}  # a delete that never matches
 _TLS_PREFIX = "tls://"
-
-T = TypeVar("T")
 
 
 class OxiaCalls:
@@ -81,7 +79,7 @@ class OxiaCalls:
 
     # -- calls -----------------------------------------------------------------------------------
 
-    async def retry(
+    async def retry[T](
         self, attempt: Callable[[], Awaitable[T]], may_repeat: Callable[[], bool] = lambda: True
     ) -> T:
         """Repeat `attempt` while it raises MetadataUnreachableError and `may_repeat`, up to the timeout.

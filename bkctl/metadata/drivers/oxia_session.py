@@ -13,7 +13,6 @@ import secrets
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
-from typing import TypeVar
 
 from bkctl.errors import BkctlError, MetadataLostError
 from bkctl.formats import oxia
@@ -32,8 +31,6 @@ from bkctl.security.oxia_access import OxiaAccess
 _HEARTBEAT_INTERVAL, _HEARTBEAT_TIMEOUT = 1 / 5, 1 / 3
 _CLOSE_TIMEOUT_S = 5.0
 _OWN_IDENTITY = re.compile(r"bkctl-([0-7][0-9a-f]{15})")
-
-T = TypeVar("T")
 
 
 def owner_of(version: Message) -> int:
@@ -119,7 +116,7 @@ class OxiaSession(SessionTree):
         self._end_sessions()
         super()._lose(because)
 
-    async def _retry(
+    async def _retry[T](
         self, attempt: Callable[[], Awaitable[T]], may_repeat: Callable[[], bool] = lambda: True
     ) -> T:
         """Return the result of `attempt`, which is repeated within the current session if `may_repeat`."""

@@ -15,7 +15,6 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import aclosing, contextmanager
-from typing import TypeVar
 
 from bkctl.errors import BkctlError, MetadataUnreachableError
 from bkctl.formats import oxia
@@ -35,7 +34,6 @@ _KINDS = {
     NotificationType.DELETED: EventKind.DELETED,
 }
 
-Record = TypeVar("Record", bound=Message | None)
 
 log = logging.getLogger(__name__)
 
@@ -100,7 +98,9 @@ class OxiaWatches:
         self._is_established, self._failure = False, (MetadataUnreachableError, "the session was closed")
         self._attempted.set()
 
-    async def read_node(self, path: str, watcher: Watcher, read: Callable[[], Awaitable[Record]]) -> Record:
+    async def read_node[Record: Message | None](
+        self, path: str, watcher: Watcher, read: Callable[[], Awaitable[Record]]
+    ) -> Record:
         """Set a data watch and return the result of `read`, which is None for a missing node.
 
         No watch remains if this raises.

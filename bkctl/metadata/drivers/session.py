@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import Callable, Sequence
 from itertools import batched
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from bkctl.errors import MetadataLostError
 from bkctl.metadata.api import EventKind, MetadataTree, Node, SessionState, Watcher, WatchEvent
@@ -23,10 +23,7 @@ class Change(NamedTuple):
     path: str
 
 
-T = TypeVar("T")
-
-
-def call_back(callback: Callable[[T], None], argument: T) -> None:
+def call_back[T](callback: Callable[[T], None], argument: T) -> None:
     """Run a callback. Its exceptions go to the event loop's handler, so that they do not fail the write."""
     try:
         callback(argument)

@@ -22,7 +22,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
-from typing import Any, Generic, TypeVar, cast
+from typing import Any, cast
 
 from bkctl.errors import (
     BadInputError,
@@ -50,11 +50,9 @@ _POLL_MS = 75  # the maximum delay of an event that another process causes
 _CLOSE_S = 5.0  # afterwards, other processes delete the ephemeral nodes
 _REAP_INTERVAL_NS = 400_000_000
 
-T = TypeVar("T")
-
 
 @dataclass(slots=True)
-class _Outcome(Generic[T]):
+class _Outcome[T]:
     """The result of an operation on the worker thread, which is passed back to the event loop."""
 
     result: T | None = None
@@ -78,7 +76,7 @@ class _Worker:
         self._reap_at_ns = 0
         self.lease: SessionLease | None = None  # read-only for the event loop
 
-    def run(self, work: Callable[[], _Outcome[T]], caller: Caller) -> _Outcome[T]:
+    def run[T](self, work: Callable[[], _Outcome[T]], caller: Caller) -> _Outcome[T]:
         """Run one of the other methods for `caller`, and return any error as its outcome."""
         if self._database is not None:
             self._database.caller = caller
@@ -112,7 +110,7 @@ class _Worker:
         self._ready()
         return _Outcome()
 
-    def read(self, query: Callable[[sqlite3.Connection], T], *, follow: bool) -> _Outcome[T]:
+    def read[T](self, query: Callable[[sqlite3.Connection], T], *, follow: bool) -> _Outcome[T]:
         """Run a query. `follow` means that the caller sets a watch, so the feed must be read from now on."""
         outcome: _Outcome[T] = _Outcome()
         with self._ready().read() as connection:
@@ -126,7 +124,7 @@ class _Worker:
         self._feed_seq = seq
         return outcome
 
-    def write(self, mutate: Callable[[sqlite3.Connection], T], *, ephemeral: bool) -> _Outcome[T]:
+    def write[T](self, mutate: Callable[[sqlite3.Connection], T], *, ephemeral: bool) -> _Outcome[T]:
         """Run a mutation. If it creates `ephemeral` nodes, the session is recorded in the store first."""
         database = self._ready()
         if ephemeral and self.lease is None:
@@ -161,7 +159,7 @@ class _Worker:
             assert self._database is not None  # a lease implies an open database
             try:
                 end_session(self._database, self._session_id)
-            except (MetadataUnreachableError, MetadataLostError):
+            except MetadataUnreachableError, MetadataLostError:
                 pass  # the lock is released, so any other process can delete the nodes
         return _Outcome()
 
@@ -314,15 +312,15 @@ class SqliteTree(SessionTree):
         check_path(path)
         await self._read(lambda _: None, None)
 
-    async def _read(self, query: Callable[[sqlite3.Connection], T], arm: Callable[[], None] | None) -> T:
+    async def _read[T](self, query: Callable[[sqlite3.Connection], T], arm: Callable[[], None] | None) -> T:
         self._require_session()
         return await self._submit(partial(self._worker.read, query, follow=arm is not None), arm)
 
-    async def _write(self, mutate: Callable[[sqlite3.Connection], T], *, ephemeral: bool = False) -> T:
+    async def _write[T](self, mutate: Callable[[sqlite3.Connection], T], *, ephemeral: bool = False) -> T:
         self._require_session()
         return await self._submit(partial(self._worker.write, mutate, ephemeral=ephemeral))
 
-    def _submit(
+    def _submit[T](
         self, work: Callable[[], _Outcome[T]], arm: Callable[[], None] | None = None
     ) -> "asyncio.Future[T]":
         """Queue `work` for the thread. `arm` sets a watch after earlier events and before later ones."""
@@ -351,7 +349,7 @@ class SqliteTree(SessionTree):
         except RuntimeError:
             pass  # the loop is closed, so no caller is waiting
 
-    def _deliver(
+    def _deliver[T](
         self, future: "asyncio.Future[T]", outcome: _Outcome[Any], arm: Callable[[], None] | None
     ) -> None:
         if outcome.changes is None:

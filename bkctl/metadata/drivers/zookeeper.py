@@ -14,7 +14,7 @@ from contextlib import suppress
 from functools import partial
 from itertools import batched
 from operator import methodcaller
-from typing import Any, TypeVar
+from typing import Any
 
 from kazoo import exceptions as zk
 from kazoo.client import KazooClient
@@ -38,8 +38,6 @@ from bkctl.metadata.retry import STORE_UNAVAILABLE
 from bkctl.runtime import running_time
 from bkctl.runtime.backoff import Backoff
 from bkctl.runtime.tasks import together
-
-T = TypeVar("T")
 
 _RETRY_S, _RETRY_S_MAX = 0.02, 0.5
 _VERSION_WAIT_S = 0.01  # if a server takes longer to report its version, single reads start meanwhile
@@ -298,7 +296,7 @@ class ZooKeeperTree(ZooKeeperSession):
         check_path(path)
         await self._read(path, lambda client: client.sync_async(path), None)
 
-    async def in_order(self, *reads: Callable[[], Awaitable[T]]) -> list[T]:
+    async def in_order[T](self, *reads: Callable[[], Awaitable[T]]) -> list[T]:
         retries_before = self._retries
         try:
             results = await together(*(read() for read in reads))

@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import Awaitable, Iterator
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from bkctl.client.factory import client_settings
 from bkctl.metadata.event_history import EventHistory
@@ -17,12 +17,10 @@ from bkctl.operations.audit import (
 )
 from bkctl.runtime.tasks import cancel
 
-T = TypeVar("T")
-
 _OMITTED = ("self", "plan", "reason", "metadata_uri", "settings")
 
 
-async def audited(label: str, declaration: Declaration, arguments: Arguments, call: Awaitable[T]) -> T:
+async def audited[T](label: str, declaration: Declaration, arguments: Arguments, call: Awaitable[T]) -> T:
     """Await `call`, which is the method `label` with these arguments, and record it."""
     if (append := _destination(arguments)) is None:
         return await call

@@ -3,7 +3,7 @@
 import functools
 import inspect
 from collections.abc import Awaitable, Callable, Coroutine, Iterable
-from typing import TYPE_CHECKING, Any, TypeVar, Unpack, cast
+from typing import TYPE_CHECKING, Any, Unpack, cast
 
 from bkctl.errors import RefusedError
 from bkctl.operations.api.declaration import Declaration, Declared
@@ -17,9 +17,6 @@ if TYPE_CHECKING:
     from bkctl.config.security import AccessSettings
     from bkctl.metadata.store import MetadataStore
     from bkctl.operations.bookies.stop_check import StopCheck
-
-T = TypeVar("T")
-Method = TypeVar("Method", bound=Callable[..., Coroutine[Any, Any, Any]])
 
 
 class AdminBase:
@@ -47,7 +44,7 @@ class AdminBase:
 
         await require_bookies(self._client)
 
-    async def _with_bookies(self, query: Awaitable[T]) -> T:
+    async def _with_bookies[T](self, query: Awaitable[T]) -> T:
         """Await a query that changes nothing, concurrently with `_require_bookies`."""
         from bkctl.client.reachability import with_bookies
 
@@ -91,7 +88,9 @@ def ledger_id_list(ledger_ids: Iterable[int]) -> list[LedgerId]:
     return list(dict.fromkeys(map(LedgerId, ledger_ids)))
 
 
-def changing(**declared: Unpack[Declared]) -> Callable[[Method], Method]:
+def changing[Method: Callable[..., Coroutine[Any, Any, Any]]](
+    **declared: Unpack[Declared],
+) -> Callable[[Method], Method]:
     """Run each call of a method that changes the cluster in a `change_scope`, unless it is a dry run.
 
     The history of events records the call according to `declared`; see `Declaration`.
@@ -122,7 +121,9 @@ def changing(**declared: Unpack[Declared]) -> Callable[[Method], Method]:
     return decorate
 
 
-def undoable(**declared: Unpack[Declared]) -> Callable[[Method], Method]:
+def undoable[Method: Callable[..., Coroutine[Any, Any, Any]]](
+    **declared: Unpack[Declared],
+) -> Callable[[Method], Method]:
     """Declare a method as `changing`, and give each call its own record in the undo log."""
 
     def decorate(method: Method) -> Method:

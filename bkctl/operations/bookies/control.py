@@ -6,7 +6,7 @@ that is enabled. The bookie's registration lists both endpoints. gRPC is importe
 
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Never, TypeVar
+from typing import TYPE_CHECKING, Never
 
 from bkctl.errors import BadInputError, NotFoundError, RefusedError
 from bkctl.types import BookieId
@@ -19,8 +19,6 @@ if TYPE_CHECKING:
     from bkctl.config.security import AccessSettings
     from bkctl.metadata.store import MetadataStore
 
-T = TypeVar("T")
-U = TypeVar("U")
 
 CALLS_AT_ONCE = 64  # with TLS or a proxy, each call to an admin service needs four file descriptors
 
@@ -40,7 +38,7 @@ class BookieMode:
     high_priority_writes: bool
 
 
-async def call_bookie(
+async def call_bookie[T, U](
     store: "MetadataStore",
     bookie_id: BookieId,
     call_grpc: "Callable[[AdminClient], Awaitable[T]]",
@@ -64,7 +62,7 @@ async def call_bookie(
     )
 
 
-async def call_own_bookie(
+async def call_own_bookie[T](
     store: "MetadataStore",
     bookie_id: BookieId,
     call: "Callable[[AdminClient], Awaitable[T]]",

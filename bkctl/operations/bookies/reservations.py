@@ -14,7 +14,6 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
-from typing import TypeVar
 
 from bkctl.errors import (
     BkctlError,
@@ -43,7 +42,6 @@ _OUTAGE_MS = 30_000  # how long a write is retried
 _HOLDER_CHARS_MAX = 200
 _NO_RESPONSE = (BookieHandleNotAvailableError, RequestTimeoutError)
 
-T = TypeVar("T")
 Active = Mapping[BookieId, Reservation]
 
 
@@ -153,7 +151,7 @@ class Lease:
                     f"command again, or '{Command('bookie maintenance stop', self.bookie_id)}'",
                 )
 
-    async def send(self, request: Callable[[], Awaitable[T]]) -> T:
+    async def send[T](self, request: Callable[[], Awaitable[T]]) -> T:
         """Run the request that changes the bookie, after another check if the lease has ended meanwhile."""
         if not await renew(self.store, self.bookie_id, self._held_token, _LEASE_S):
             await self._acquire()
@@ -197,7 +195,7 @@ class Lease:
     async def _release(self) -> bool:
         try:
             await release(self.store, lambda each: each.token == self._token)
-        except (MetadataStoreError, CorruptDataError):
+        except MetadataStoreError, CorruptDataError:
             return False
         return True
 

@@ -23,7 +23,7 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from bkctl.autorecovery.auditor.bookie_check import ledger_bookies
 from bkctl.client.factory import temporary_pool
@@ -75,8 +75,6 @@ _POLL_S, _CHECK_AGAIN_S = 0.5, 5.0
 _PROBE_MS = 3_000
 _CLEANUP_S = 30.0
 _SCANS_MAX = 3
-
-T = TypeVar("T")
 
 
 class RestartOutcome(enum.StrEnum):
@@ -633,11 +631,11 @@ class RollingRestart:
         with suppress(MetadataStoreError, ConflictError, CorruptDataError):
             await RetryPolicy(self._store.tree, _CLEANUP_S * 1000).call(work)
 
-    async def _retry(self, work: Callable[[], Awaitable[T]]) -> T:
+    async def _retry[T](self, work: Callable[[], Awaitable[T]]) -> T:
         """Wait out an outage of the metadata store, whose servers may share hosts with the bookies."""
         return await RetryPolicy(self._store.tree, max(self._options.timeout_s, _CLEANUP_S) * 1000).call(work)
 
-    async def _retry_scan(self, work: Callable[[], Awaitable[T]]) -> T:
+    async def _retry_scan[T](self, work: Callable[[], Awaitable[T]]) -> T:
         """Retry like `_retry`, but limit only the outage, because a scan may take longer than a restart."""
         for _ in range(_SCANS_MAX - 1):
             with suppress(*STORE_UNAVAILABLE):

@@ -3,7 +3,7 @@
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from bkctl.client.replication import Replication, RequestedReplication
 from bkctl.errors import (
@@ -23,8 +23,6 @@ if TYPE_CHECKING:
     from bkctl.client.bookkeeper import BookKeeper
     from bkctl.client.writer import LedgerWriter
     from bkctl.metadata.ledgers import LedgerManager
-
-T = TypeVar("T")
 
 
 UNCLAIMED = "bkctl.unclaimed"  # this key in the custom metadata marks a ledger that has had no writer yet
@@ -199,7 +197,7 @@ def attach_writer(
     return client._adopt(writer)
 
 
-async def create_or_undo(create: Awaitable[T], delete: Callable[[T], Awaitable[object]]) -> T:
+async def create_or_undo[T](create: Awaitable[T], delete: Callable[[T], Awaitable[object]]) -> T:
     """Create a temporary ledger. A cancelled creation may still succeed, so it is awaited and undone."""
     import asyncio
 

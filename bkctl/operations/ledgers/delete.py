@@ -15,7 +15,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from bkctl.errors import (
     BadVersionError,
@@ -41,8 +41,6 @@ from bkctl.types import LedgerId, LedgerMetadata
 
 if TYPE_CHECKING:
     from bkctl.metadata.store import MetadataStore
-
-T = TypeVar("T", bound=LedgerId | str)
 
 
 @dataclass(frozen=True, slots=True)
@@ -165,7 +163,9 @@ class _Deletion:
         await require_instance_id(self._store, self._plan._instance_id)
         self._cluster_verified.set()
 
-    async def _delete_each(self, delete: Callable[[T], Awaitable[None]], targets: Iterable[T]) -> None:
+    async def _delete_each[T: LedgerId | str](
+        self, delete: Callable[[T], Awaitable[None]], targets: Iterable[T]
+    ) -> None:
         async def attempt(target: T) -> None:
             try:
                 await delete(target)

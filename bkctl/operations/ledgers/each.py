@@ -1,17 +1,14 @@
 """Runs an operation on several ledgers, so that the failure of one does not affect the others."""
 
 from collections.abc import Awaitable, Callable, Collection
-from typing import TypeVar
 
 from bkctl.errors import BkctlError
 from bkctl.operations.progress import Notice, Progress, ProgressCallback, report_step
 from bkctl.runtime.tasks import for_each
 from bkctl.types import LedgerId
 
-T = TypeVar("T")
 
-
-async def for_each_ledger(
+async def for_each_ledger[T](
     ledger_ids: Collection[LedgerId],
     operation: Callable[[LedgerId, ProgressCallback], Awaitable[T]],
     step: str,

@@ -29,7 +29,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import islice
-from typing import Protocol, TypeVar
+from typing import Protocol
 from weakref import ref
 
 from bkctl.errors import BookKeeperError, LedgerFencedError, WriteError
@@ -48,8 +48,6 @@ _WRITER_BYTES_MAX = 4 << 20  # also bounds the adds that one iteration of the ev
 _LOAD_COUNT_MAX = 256
 _LOAD_BYTES_MAX = 1 << 20
 
-_Result = TypeVar("_Result")
-
 
 @dataclass(frozen=True, slots=True)
 class CurrentLedger:
@@ -67,11 +65,11 @@ class CurrentLedger:
 class Lookup(Protocol):
     """The I/O of the check. Each method calls `then` once, on the event loop."""
 
-    def read_disk(
+    def read_disk[Result](
         self,
         directory: DirectoryStorage,
-        load: Callable[[], _Result],
-        then: Callable[[_Result | WriteError], None],
+        load: Callable[[], Result],
+        then: Callable[[Result | WriteError], None],
     ) -> None: ...
 
     def read_store(self, ledger_id: LedgerId, then: Callable[[CurrentLedger], None]) -> None: ...

@@ -4,7 +4,6 @@ import asyncio
 import logging
 from collections.abc import Callable, Collection
 from contextlib import suppress
-from typing import TypeVar
 
 from bkctl.errors import BkctlError, CorruptDataError, MetadataStoreError, WriteError
 from bkctl.formats.entry import Digester, read_header
@@ -27,8 +26,6 @@ _RETRY_S = 1.0
 _CONFIRM_S = 3.0  # the other bookies may be checking the same add; clients time out after 5 s
 _CONFIRM_RETRY_S = 0.25
 
-_Result = TypeVar("_Result")
-
 
 class OverwriteLookup:
     """Implements `overwrite_check.Lookup` with background tasks. Without `peers`, no add is confirmed."""
@@ -39,16 +36,16 @@ class OverwriteLookup:
         self._spawn = spawn
         self._queue = BatchQueue(spawn, self._read_batch)
 
-    def read_disk(
+    def read_disk[Result](
         self,
         directory: DirectoryStorage,
-        load: Callable[[], _Result],
-        then: Callable[[_Result | WriteError], None],
+        load: Callable[[], Result],
+        then: Callable[[Result | WriteError], None],
     ) -> None:
         """Run `load` on a thread of the directory."""
 
         async def read() -> None:
-            result: _Result | WriteError
+            result: Result | WriteError
             try:
                 async with take_turn(directory.io, IoClass.RECOVERY):
                     result = await run_in(directory.read_pool, load, on_cancel=Cancel.ABANDON)

@@ -5,7 +5,6 @@ import enum
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TypeVar, TypeVarTuple
 
 from bkctl.config.bookie import BookieSettings
 from bkctl.formats.directory_record import ServiceState
@@ -20,9 +19,6 @@ from bkctl.storage.pools import Cancel, run_in
 
 _STALL_TICKS = 2  # so that the requests behind a hung flush are still served within a client's timeout of 5 s
 _OFFLINE_GRACE_TICKS = 5  # in which a hung directory normally goes offline, without affecting the bookie
-
-_Arguments = TypeVarTuple("_Arguments")
-_Result = TypeVar("_Result")
 
 
 class SlotState(enum.StrEnum):
@@ -236,9 +232,9 @@ class DirectorySlot:
         """Note the result of writing the directory's labels."""
         self.label_errors = [] if error is None else [*self.label_errors[-1:], error]
 
-    def start(
-        self, call: Callable[[*_Arguments], _Result], *arguments: *_Arguments
-    ) -> asyncio.Future[_Result]:
+    def start[*Arguments, Result](
+        self, call: Callable[[*Arguments], Result], *arguments: *Arguments
+    ) -> asyncio.Future[Result]:
         """Start a short call that accesses only this directory. It fails if the directory goes offline."""
         return self._disks.threads.start(self.path, call, *arguments)
 

@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from itertools import count
 from pathlib import Path
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from bkctl.config.bookie import BookieSettings
 from bkctl.server.directories.probe import paths_of
@@ -23,8 +23,6 @@ from bkctl.storage.pools import start_in
 TICK_S = 1.0
 _THREADS_MAX = 4  # per directory
 _CONTROL_THREADS_MAX = 8
-
-_Result = TypeVar("_Result")
 
 
 @dataclass(slots=True)
@@ -57,20 +55,22 @@ class DirectoryThreads:
         self._fs = fs
         self.fs = cast(Fs, _DelegatingFs(fs, self._find))
 
-    def run(self, path: str | Path, call: Callable[..., _Result], *arguments: object) -> _Result:
+    def run[Result](self, path: str | Path, call: Callable[..., Result], *arguments: object) -> Result:
         """Run a call that accesses `path`, and block. Raises OSError once its directory is abandoned."""
         return _run(self._find(Path(path)), call, *arguments)
 
-    def inspect(self, current: Path, call: Callable[[Path], _Result]) -> _Result:
+    def inspect[Result](self, current: Path, call: Callable[[Path], Result]) -> Result:
         """Run a call that accesses a `current` directory without `fs`, and give it the path to use."""
 
-        def locate_and_call() -> _Result:
+        def locate_and_call() -> Result:
             with self._fs.locate(current) as located:
                 return call(located)
 
         return self.run(current, locate_and_call)
 
-    def start(self, path: str, call: Callable[..., _Result], *arguments: object) -> asyncio.Future[_Result]:
+    def start[Result](
+        self, path: str, call: Callable[..., Result], *arguments: object
+    ) -> asyncio.Future[Result]:
         """Start such a call from the event loop. The caller need not wait for it."""
         disk = self._find(Path(path))
         future = start_in(disk.executor if disk else self.control, call, *arguments)
@@ -167,10 +167,12 @@ class _DelegatingFs:
     def __getattr__(self, name: str) -> Callable[..., Any]:
         return partial(self._delegate, getattr(self._fs, name))
 
-    def _delegate(self, method: Callable[..., _Result], file: Path | int, *arguments: object) -> _Result:
+    def _delegate[Result](
+        self, method: Callable[..., Result], file: Path | int, *arguments: object
+    ) -> Result:
         disk, target = self._files[file] if isinstance(file, int) else (self._find(file), file)
         return _run(disk, method, target, *arguments)
 
 
-def _run(disk: _Disk | None, call: Callable[..., _Result], *arguments: object) -> _Result:
+def _run[Result](disk: _Disk | None, call: Callable[..., Result], *arguments: object) -> Result:
     return call(*arguments) if disk is None else disk.executor.call(call, *arguments)

@@ -5,7 +5,7 @@ from collections.abc import Callable
 from concurrent.futures import Executor
 from contextlib import AsyncExitStack
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from bkctl.errors import BkctlError
 from bkctl.storage.checkpoint import VolumeLabels
@@ -14,8 +14,6 @@ from bkctl.storage.device.turns import take_turn
 from bkctl.storage.gc.directory import CompactionStoppedError, DirectoryCollector
 from bkctl.storage.gc.steps import Copied, Next, Steps
 from bkctl.storage.pools import Cancel, run_in, start_in
-
-_Result = TypeVar("_Result")
 
 
 class GcThread:
@@ -48,7 +46,7 @@ class GcThread:
         if self._turn_wait is not None and not self._turn_wait.expired():
             self._turn_wait.reschedule(0)
 
-    async def call(self, call: Callable[[], _Result], thread: Executor | None = None) -> _Result:
+    async def call[Result](self, call: Callable[[], Result], thread: Executor | None = None) -> Result:
         """Run a call on the GC thread, or on another `thread` of the directory."""
         if self.is_stopped:
             raise CompactionStoppedError
@@ -62,7 +60,7 @@ class GcThread:
             job.cancel()
             del job  # its error would form a cycle with this frame
 
-    async def advance(self, steps: Steps[_Result]) -> Copied | _Result:
+    async def advance[Result](self, steps: Steps[Result]) -> Copied | Result:
         """Run the next step in a turn, and return what it has copied, or the result after the last step.
 
         The first step needs no turn, so that short work, such as deleting a dead log, is never held back.
@@ -81,7 +79,7 @@ class GcThread:
             self._collector.storage.io.charge(IoClass.COMPACTION, reached.storage_s)
         return reached
 
-    async def _step(self, steps: Steps[_Result], *, needs_turn: bool) -> Copied | Next | _Result:
+    async def _step[Result](self, steps: Steps[Result], *, needs_turn: bool) -> Copied | Next | Result:
         async with AsyncExitStack() as turn:
             if needs_turn:
                 await self._enter_turn(turn)
@@ -98,12 +96,12 @@ class GcThread:
         finally:
             self._turn_wait = None
 
-    async def complete(self, steps: Steps[_Result]) -> _Result:
+    async def complete[Result](self, steps: Steps[Result]) -> Result:
         """Run all steps, and return their result."""
         try:
             while isinstance(reached := await self.advance(steps), Copied):
                 pass
-        except (BkctlError, OSError):
+        except BkctlError, OSError:
             await self.abandon(steps)
             raise
         return reached
@@ -126,9 +124,9 @@ class GcThread:
         self._collector.close()
 
 
-def _next(steps: Steps[_Result]) -> Copied | Next | _Result:
+def _next[Result](steps: Steps[Result]) -> Copied | Next | Result:
     try:
         return next(steps)
     except StopIteration as end:
-        result: _Result = end.value
+        result: Result = end.value
         return result

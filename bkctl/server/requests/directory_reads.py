@@ -13,7 +13,7 @@ import math
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from bkctl.errors import CorruptDataError
 from bkctl.runtime.estimate import RateEstimate
@@ -35,7 +35,6 @@ _LONG_OVERDUE_S = 4  # likewise for a call that takes seconds on a healthy disk
 _SLOW_TURN_S = 0.025
 _WATCH_S = 5.0  # an idle pool is no longer watched after this time, so that a closed directory can be freed
 
-_Result = TypeVar("_Result")
 
 Completion = Callable[[Any, BaseException | None], None]
 """Receives a job's result or its error, on the event loop."""
@@ -146,7 +145,7 @@ class DirectoryReads:
         job.compiled = compiled
         self._enqueue(then, job, compiled, kind)
 
-    async def run_long(self, load: Callable[[], _Result]) -> _Result:
+    async def run_long[Result](self, load: Callable[[], Result]) -> Result:
         """Run a call that may take seconds, such as an entry list, after all earlier ones. Raises OSError."""
         work = asyncio.ensure_future(self._run_in_turn(load))
         try:
@@ -160,7 +159,7 @@ class DirectoryReads:
             work.cancel()
             del work  # its error would form a cycle with this frame
 
-    async def _run_in_turn(self, load: Callable[[], _Result]) -> _Result:
+    async def _run_in_turn[Result](self, load: Callable[[], Result]) -> Result:
         async with self._long_turn, take_turn(self._io, IoClass.REPAIR):
             return await run_in(self._pool, load, on_cancel=Cancel.WAIT)
 

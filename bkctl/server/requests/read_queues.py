@@ -12,7 +12,7 @@ from collections import Counter, deque
 from collections.abc import Awaitable, Callable, Coroutine, Iterator
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 from weakref import WeakKeyDictionary, ref
 
 from bkctl.server.bookie import Bookie
@@ -35,7 +35,6 @@ ENTRY_BYTES = 64 << 10  # assumed size of a response with one entry
 _MANY_TASKS = "many tasks"  # pause reason
 
 _Load = Callable[[int], Awaitable[list[bytes]]]
-_Result = TypeVar("_Result")
 
 
 class _NeedsDiskError(Exception):
@@ -158,15 +157,15 @@ class ReadQueues:
             await peer.account.room(DISK_BATCH_BYTES_MAX)
             peer.account.loaded(DISK_BATCH_BYTES_MAX)
 
-    def run(
-        self, directory: DirectoryStorage, load: Callable[..., _Result], *arguments: Any
-    ) -> Awaitable[_Result]:
+    def run[Result](
+        self, directory: DirectoryStorage, load: Callable[..., Result], *arguments: Any
+    ) -> Awaitable[Result]:
         """Run `load` on a thread of the directory.
 
         Raises OSError if that is offline or unresponsive, or if the peer's backlog is full.
         """
         kind = self._require_slot(directory)
-        result: asyncio.Future[_Result] = asyncio.get_running_loop().create_future()
+        result: asyncio.Future[Result] = asyncio.get_running_loop().create_future()
         self.of(directory).submit(kind, partial(_settle, result), load, *arguments)
         return result
 

@@ -3,11 +3,8 @@
 import asyncio
 from collections.abc import Callable
 from concurrent.futures import Executor
-from typing import TypeVarTuple
 
 from bkctl.storage.pools import Cancel, run_in
-
-_Arguments = TypeVarTuple("_Arguments")
 
 
 class HistoryWriter:
@@ -17,7 +14,7 @@ class HistoryWriter:
         self._pool = pool
         self._lock = asyncio.Lock()
 
-    async def run(self, write: Callable[[*_Arguments], None], *arguments: *_Arguments) -> None:
+    async def run[*Arguments](self, write: Callable[[*Arguments], None], *arguments: *Arguments) -> None:
         """Run one write. A cancelled call waits for it, so that no two overlap. Raises OSError."""
         async with self._lock:
             await run_in(self._pool, write, *arguments, on_cancel=Cancel.WAIT)

@@ -6,7 +6,6 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from math import ceil
 from pathlib import Path
-from typing import TypeVar, TypeVarTuple
 
 from bkctl.config.daily_window import DAY_S, DailyWindow
 from bkctl.metadata.ledgers import LedgerManager
@@ -25,9 +24,6 @@ from bkctl.types import BookieId
 SCAN_BYTES_MAX = 8 << 20  # two windows, each of which must fit a buffer of `LogScan`
 _OVERDUE_PERIODS = 2
 _THREADS_MAX = 2  # of a directory's read pool, so that clients always find the others free
-
-_Given = TypeVarTuple("_Given")
-_Result = TypeVar("_Result")
 
 
 @dataclass(slots=True)
@@ -72,16 +68,16 @@ class ScrubEnvironment:
         period_s = self.period_s if self.hours.always_open else ceil(self.period_s / DAY_S) * DAY_S
         return _OVERDUE_PERIODS * period_s
 
-    async def in_repair_turn(
-        self, storage: DirectoryStorage, call: Callable[[*_Given], _Result], *given: *_Given
-    ) -> _Result:
+    async def in_repair_turn[*Given, Result](
+        self, storage: DirectoryStorage, call: Callable[[*Given], Result], *given: *Given
+    ) -> Result:
         """Run a call as `in_thread` does, once the directory's device has time for a repair."""
         async with take_turn(storage.io, IoClass.REPAIR):
             return await self.in_thread(storage, call, *given)
 
-    async def in_thread(
-        self, storage: DirectoryStorage, call: Callable[[*_Given], _Result], *given: *_Given
-    ) -> _Result:
+    async def in_thread[*Given, Result](
+        self, storage: DirectoryStorage, call: Callable[[*Given], Result], *given: *Given
+    ) -> Result:
         """Run a blocking call on a directory's read pool. Raises OSError if the directory goes offline."""
         async with self._threads[storage.directory]:
             return await run_in(storage.read_pool, call, *given, on_cancel=Cancel.ABANDON)

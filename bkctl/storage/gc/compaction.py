@@ -46,7 +46,6 @@ from dataclasses import dataclass, field
 from functools import cache, partial
 from itertools import chain, filterfalse
 from pathlib import Path
-from typing import TypeVar
 
 from bkctl.errors import CorruptDataError
 from bkctl.formats import entry_log as fmt
@@ -95,9 +94,6 @@ _NO_LINKS = frozenset((errno.EPERM, errno.EOPNOTSUPP, errno.ENOSYS, errno.EMLINK
 
 _COMPACTED = re.compile(r"([0-9a-f]{1,8})\.log\.([0-9a-f]{1,8})\.compacted")
 _COMPACTING = re.compile(r"[0-9a-f]{1,8}\.log\.compacting")
-
-
-_Result = TypeVar("_Result")
 
 
 @dataclass(slots=True)
@@ -160,7 +156,7 @@ class Compactor:
             return 0
         return sort_bytes(io.model, ledgers, self._limits.sort_bytes_max)
 
-    def in_steps(self, scan: Scan[_Result]) -> Steps[_Result]:
+    def in_steps[Result](self, scan: Scan[Result]) -> Steps[Result]:
         """Run a scan in steps of the size that suits the device."""
         return StepMeter(self._step_bytes, self._check).run(scan)
 

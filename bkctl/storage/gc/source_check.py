@@ -14,7 +14,6 @@ from array import array
 from collections import Counter
 from collections.abc import Collection, Generator, Iterator, Mapping, Sequence
 from itertools import chain
-from typing import TypeVar
 
 import numpy as np
 from numpy.typing import NDArray
@@ -26,12 +25,10 @@ from bkctl.storage.gc.records import Records
 from bkctl.storage.scrub.index_search import IndexPage, ledger_pages
 from bkctl.types import DigestType
 
-_Result = TypeVar("_Result")
-
 _BATCH_ENTRIES = 4096
 _LEDGER_COST_ENTRIES = 256  # starting to read a ledger takes as long as reading this many of its locations
 
-Search = Generator[None, None, _Result]
+type Search[Result] = Generator[None, None, Result]
 """Work that only reads, and yields after each short batch."""
 
 

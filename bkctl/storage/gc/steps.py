@@ -9,11 +9,9 @@ import time
 from collections.abc import Callable, Generator
 from concurrent.futures import Executor
 from contextlib import closing
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from bkctl.storage.gc.log_usage import Scan
-
-_Result = TypeVar("_Result")
 
 
 class Copied(NamedTuple):
@@ -31,7 +29,7 @@ class Next(enum.Enum):
     STORAGE_CALL = enum.auto()  # it may queue behind a flush, so it must not occupy a turn
 
 
-Steps = Generator[Copied | Next, None, _Result]
+type Steps[Result] = Generator[Copied | Next, None, Result]
 
 
 class StepMeter:
@@ -54,7 +52,7 @@ class StepMeter:
     def reset(self) -> None:
         self._used_bytes = 0
 
-    def run(self, scan: Scan[_Result]) -> Steps[_Result]:
+    def run[Result](self, scan: Scan[Result]) -> Steps[Result]:
         """Group the batches of a scan into steps. A batch of unknown cost ends its step."""
         with closing(scan):
             while True:
@@ -62,18 +60,18 @@ class StepMeter:
                 try:
                     size_bytes = next(scan)
                 except StopIteration as end:
-                    result: _Result = end.value
+                    result: Result = end.value
                     return result
                 if size_bytes is None or self.add(size_bytes):
                     yield Copied()
 
 
-def on_storage_thread(thread: Executor, call: Callable[[float], _Result]) -> Steps[_Result]:
+def on_storage_thread[Result](thread: Executor, call: Callable[[float], Result]) -> Steps[Result]:
     """Run a call as a step of its own. It receives the time for which it has waited for the thread."""
     yield Next.STORAGE_CALL
     queued_s = time.monotonic()
 
-    def timed() -> tuple[_Result, float]:
+    def timed() -> tuple[Result, float]:
         began_s = time.monotonic()
         return call(began_s - queued_s), time.monotonic() - began_s
 

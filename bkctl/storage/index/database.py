@@ -14,7 +14,7 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, nullcontext
 from pathlib import Path
-from typing import TYPE_CHECKING, NamedTuple, TypeVar, cast
+from typing import TYPE_CHECKING, NamedTuple, cast
 
 from bkctl.errors import BookieStartError, CorruptDataError
 from bkctl.runtime.file_locks import lock_holder
@@ -29,7 +29,6 @@ if TYPE_CHECKING:
 
 log = logging.getLogger(__name__)
 
-_Batch = TypeVar("_Batch")
 
 _RECORDS_PER_SCAN = 4096
 _CACHE_SHARE_BYTES_MIN = 8 << 20
@@ -170,7 +169,7 @@ def translate_errors(path: Path) -> Iterator[None]:
     """Translate rocksdict's untyped exceptions into CorruptDataError or OSError that name the database."""
     try:
         yield
-    except (CorruptDataError, OSError):
+    except CorruptDataError, OSError:
         raise
     except Exception as exc:
         if str(exc).startswith("Corruption"):
@@ -189,12 +188,12 @@ def _message(exc: Exception, path: Path) -> str:
     return re.sub(rf"/\S*/{_LINKS_PREFIX}\S*/{path.name}/(?=[^/\s]+)", f"{path}/", str(exc))
 
 
-def iter_batches(
-    scan: Callable[[bytes, bytes | None, int], tuple[_Batch, bytes | None]],
+def iter_batches[Batch](
+    scan: Callable[[bytes, bytes | None, int], tuple[Batch, bytes | None]],
     first: bytes | None = b"",
     end: bytes | None = None,
     count_max: int = _RECORDS_PER_SCAN,
-) -> Iterator[_Batch]:
+) -> Iterator[Batch]:
     """Yield the batches of a scan from `first` to before `end`, and raise at the first unreadable record.
 
     Each batch comes from its own snapshot.

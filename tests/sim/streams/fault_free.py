@@ -4,7 +4,6 @@ import time
 from collections.abc import Awaitable, Callable
 from functools import partial, wraps
 from inspect import signature
-from typing import TypeVar
 from unittest.mock import patch
 
 from bkctl.streams.namespace import LogNamespace
@@ -12,10 +11,8 @@ from tests.sim.streams import tree
 from tests.sim.streams.simulation import Process, Simulation
 from tests.sim.world import S, sealed
 
-T = TypeVar("T")
 
-
-def play(
+def play[T](
     program: Callable[[LogNamespace], Awaitable[T]],
     simulation: Simulation | None = None,
     *,

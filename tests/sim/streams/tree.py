@@ -5,7 +5,7 @@ its session expires.
 """
 
 from collections.abc import Callable, Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 from bkctl.errors import MetadataLostError, MetadataStoreError, MetadataUnreachableError
 from bkctl.metadata.api import CreateOp, DeleteOp, Node, Op, SetOp, Stat, Watcher
@@ -16,8 +16,6 @@ from tests.sim.world import MS, World
 
 _LOST = 0.01  # the share of requests, and of responses
 _TIMEOUT_US = 30 * MS
-
-T = TypeVar("T")
 
 
 class LogTree(MemoryTree):
@@ -78,7 +76,7 @@ class LogTree(MemoryTree):
         events, self._events = self._events, []
         self._fire(events)
 
-    async def _deliver_response(self, response: T) -> T:
+    async def _deliver_response[T](self, response: T) -> T:
         """Delay a response. A watch event arrives before its change can be read."""
         await self._travel()
         self._deliver_events()
@@ -96,7 +94,7 @@ class LogTree(MemoryTree):
 
     # -- writes --------------------------------------------------------------------------------------
 
-    async def _write(self, write: Callable[[], T]) -> T:
+    async def _write[T](self, write: Callable[[], T]) -> T:
         """Send a write, which is applied even if its sender dies or the response is lost."""
         self._require_session()
         session_id, pending = self._session_id, self._loop.create_future()

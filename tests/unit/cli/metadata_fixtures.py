@@ -5,7 +5,7 @@ import contextlib
 import threading
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import pytest
 
@@ -17,8 +17,6 @@ from bkctl.operations.metadata.steps import fence_saved_metadata
 from bkctl.types import BookieId, EntryId, LedgerId, LedgerMetadata, MetadataState, Segment
 from tests.unit.cli.conftest import Bkctl
 from tests.unit.cli.json_output import items
-
-T = TypeVar("T")
 
 ENSEMBLE = tuple(BookieId(f"10.0.0.{n}:3181") for n in (1, 2, 3))
 FAR = 1 << 33  # the id of a ledger in long form
@@ -33,7 +31,7 @@ async def open_store(uri: str, **options: Any) -> AsyncIterator[MetadataStore]:
         await store.close()
 
 
-def in_store(uri: str, work: Callable[[MetadataStore], Awaitable[T]], **options: Any) -> T:
+def in_store[T](uri: str, work: Callable[[MetadataStore], Awaitable[T]], **options: Any) -> T:
     async def run() -> T:
         async with open_store(uri, **options) as store:
             return await work(store)

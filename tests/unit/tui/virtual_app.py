@@ -2,15 +2,13 @@
 
 import asyncio
 from collections.abc import Coroutine
-from typing import Any, TypeVar
+from typing import Any
 
 import pytest
 from textual.css.stylesheet import Stylesheet
 from textual.notifications import Notification
 
 from tests.support.virtual_time import InstantLoop
-
-T = TypeVar("T")
 
 _CLOCKS = ("_time.get_time", "_wait.monotonic", "command.monotonic", "notifications.time")
 _parse_rules = Stylesheet._parse_rules
@@ -25,7 +23,7 @@ def _parse_rules_once(sheet: Stylesheet, *source: Any, **options: Any) -> Any:
     return _parsed[key]
 
 
-def run_app(coroutine: Coroutine[Any, Any, T]) -> T:
+def run_app[T](coroutine: Coroutine[Any, Any, T]) -> T:
     """Run a coroutine that drives an application. Time passes only when no widget has work left."""
     with pytest.MonkeyPatch.context() as patch, asyncio.Runner(loop_factory=InstantLoop) as runner:
         clock = runner.get_loop().time

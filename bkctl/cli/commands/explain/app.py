@@ -3,7 +3,7 @@
 import re
 from collections.abc import Iterator
 from dataclasses import asdict, dataclass
-from typing import Annotated, TypeVar
+from typing import Annotated
 
 import typer
 
@@ -35,7 +35,6 @@ from bkctl.runtime.advice import Command
 
 app = single_command()
 
-Error = TypeVar("Error", bound=BkctlError)
 
 _COLUMNS = [Column("code"), Column("name"), Column("kind"), Column("meaning"), Column("next")]
 
@@ -135,7 +134,7 @@ def _of_errors() -> Iterator[Explanation]:
             yield Explanation(cls.__name__, cls.__name__, kind, meaning, steps[code])
 
 
-def _below(cls: type[Error]) -> Iterator[type[Error]]:
+def _below[Error: BkctlError](cls: type[Error]) -> Iterator[type[Error]]:
     """Yield the subclasses of `cls` that `bkctl.errors` defines."""
     for child in cls.__subclasses__():
         if child.__module__ == errors.__name__:

@@ -1,7 +1,7 @@
 """Describes and checks the ledgers that a command changes, runs the change, and reports its failures."""
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from bkctl.cli.context import client_to_change
 from bkctl.cli.event_loop import run
@@ -21,7 +21,6 @@ if TYPE_CHECKING:
     from bkctl.client.bookkeeper import BookKeeper
     from bkctl.operations.ledgers.impact import LedgerImpact
 
-T = TypeVar("T")
 
 NAMED_STREAM = [Column("stream"), *STREAM_COLUMNS[1:]]
 
@@ -44,7 +43,7 @@ def require_any(impact: "LedgerImpact", count: int) -> None:
         raise impact.missing[0]
 
 
-def run_on_client(
+def run_on_client[T](
     uri: str, operation: "Callable[[BookKeeper, ProgressCallback], Awaitable[T]]", *, busy: bool = False
 ) -> T:
     """Run an operation on one client, so that all its changes share an undo record."""

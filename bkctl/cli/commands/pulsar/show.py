@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from itertools import chain
-from typing import TYPE_CHECKING, Annotated, Any, TypeVar
+from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
@@ -25,7 +25,6 @@ if TYPE_CHECKING:
     from bkctl.pulsar.catalogue import Catalogue, Topic
     from bkctl.pulsar.managed_ledgers import CursorProgress
 
-T = TypeVar("T")
 
 TopicArgument = Annotated[
     str,
@@ -111,7 +110,7 @@ async def find_topics(catalogue: "Catalogue", name: str, report: Callable[[str],
     return [topic for topics in found for topic in topics or ()]
 
 
-async def _if_readable(read: Awaitable[T], report: Callable[[str], None]) -> T | None:
+async def _if_readable[T](read: Awaitable[T], report: Callable[[str], None]) -> T | None:
     """Report corrupt metadata and return None, because the error's exit code would mean a missing ledger."""
     try:
         return await read
