@@ -58,7 +58,7 @@ def _allow_open_files() -> None:
             try:
                 resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
                 return
-            except (OSError, ValueError):
+            except OSError, ValueError:
                 pass
 
 

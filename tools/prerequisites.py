@@ -59,7 +59,7 @@ def _can_limit_memory() -> bool:
     try:
         with memory_limit.MemoryLimit(512):
             return True
-    except (cgroups.NoCgroupError, OSError):
+    except cgroups.NoCgroupError, OSError:
         return False
 
 

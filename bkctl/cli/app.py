@@ -20,7 +20,7 @@ from bkctl.cli.conventions import apply_conventions
 from bkctl.cli.option_checks import record_words
 from bkctl.cli.option_groups import expand_option_groups
 from bkctl.cli.options import END_OF_INHERITED, add_shared_options
-from bkctl.cli.traits import Function, Traits, traits_of
+from bkctl.cli.traits import Traits, traits_of
 from bkctl.cli.verbs import resolve_alias, suggest
 from bkctl.runtime.advice import Command
 
@@ -257,7 +257,9 @@ class CommandGroup:
         self._panels = {name: title for title, names in (panels or {}).items() for name in names}
         self._makers: dict[str, _LazyCommand] = {}
 
-    def command(self, name: str, cls: type[BkctlCommand] | None = None) -> Callable[[Function], Function]:
+    def command[Function: Callable[..., Any]](
+        self, name: str, cls: type[BkctlCommand] | None = None
+    ) -> Callable[[Function], Function]:
         """Register the decorated function as the command `name`, optionally with a class of its own."""
 
         def keep(function: Function) -> Function:

@@ -75,7 +75,7 @@ def require_unprotected_directories(directories: Iterable[Path]) -> None:
     for directory in directories:
         try:
             instance_id = read_version(directory)[0].instance_id
-        except (BkctlError, OSError):  # a directory without a cookie belongs to no known cluster
+        except BkctlError, OSError:  # a directory without a cookie belongs to no known cluster
             continue
         if instance_id:
             require_unprotected(instance_id)

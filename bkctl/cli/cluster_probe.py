@@ -23,7 +23,7 @@ def probe_instance_id(context: Context) -> str:
         with without_prompts():
             configure_client_security(context)
             return run(_fetch_quickly(context.metadata_uri))
-    except (BkctlError, OSError):
+    except BkctlError, OSError:
         return ""
     finally:
         configure_process()  # these credentials must not reach the cluster of a shell's next command

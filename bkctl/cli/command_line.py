@@ -51,7 +51,7 @@ def _run(arguments: Sequence[str], options: GlobalOptions) -> int:
         if isinstance(error.__context__, BrokenPipeError):  # rich exits like this
             return _closed_pipe()
         raise
-    except (KeyboardInterrupt, click.Abort):
+    except KeyboardInterrupt, click.Abort:
         return ExitCode.INTERRUPTED
     except TimeoutError:
         from bkctl.runtime.resolver import describe_stalled

@@ -77,7 +77,7 @@ def _process_start_s() -> float:
     try:
         fields = Path("/proc/self/stat").read_text().rpartition(")")[2].split()
         age_s = time.clock_gettime(time.CLOCK_BOOTTIME) - int(fields[19]) / os.sysconf("SC_CLK_TCK")
-    except (OSError, AttributeError):  # not Linux
+    except OSError, AttributeError:  # not Linux
         age_s = 0.1
     return time.monotonic() - age_s
 

@@ -120,7 +120,7 @@ def _state(context: Context) -> ClusterState | None:
     """Return the state of the context's cluster, or None if `cluster up` did not create it."""
     try:
         return read_state(directory_of(context.metadata_uri))
-    except (BkctlError, OSError):
+    except BkctlError, OSError:
         return None
 
 

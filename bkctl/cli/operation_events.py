@@ -52,7 +52,7 @@ def listing_events(*, waits: bool = False) -> Iterator[ProgressCallback | None]:
 def _is_file(stream: TextIO) -> bool:
     try:
         return stat.S_ISREG(os.fstat(stream.fileno()).st_mode)
-    except (OSError, ValueError):  # a stream in memory
+    except OSError, ValueError:  # a stream in memory
         return False
 
 

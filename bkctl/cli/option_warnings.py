@@ -93,7 +93,7 @@ def warning_of_empty_values() -> Iterator[None]:
     options = global_options()
     try:
         yield
-    except (BadInputError, click.UsageError):
+    except BadInputError, click.UsageError:
         options.empty_values = ()
         raise
     finally:

@@ -34,7 +34,7 @@ async def wait_until_read() -> None:
 def _stdout_mode() -> int:
     try:
         return os.fstat(sys.stdout.fileno()).st_mode
-    except (OSError, ValueError):  # stdout is redirected within the process
+    except OSError, ValueError:  # stdout is redirected within the process
         return 0
 
 

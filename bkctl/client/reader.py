@@ -282,7 +282,7 @@ class LedgerReader:
         self,
         first: int = FIRST_ENTRY_ID,
         last: int | None = None,
-    ) -> AsyncGenerator[Entry, None]:
+    ) -> AsyncGenerator[Entry]:
         """Iterate over a range of confirmed entries, with a read-ahead that is limited in bytes.
 
         Args:
@@ -303,7 +303,7 @@ class LedgerReader:
 
     async def batches(
         self, first: int = FIRST_ENTRY_ID, last: int | None = None
-    ) -> AsyncGenerator[list[Entry], None]:
+    ) -> AsyncGenerator[list[Entry]]:
         """Iterate over the same entries as `entries` in batches, which is faster than one by one.
 
         Args:
@@ -322,7 +322,7 @@ class LedgerReader:
 
     async def payloads(
         self, first: int = FIRST_ENTRY_ID, last: int | None = None
-    ) -> AsyncGenerator[list[bytes], None]:
+    ) -> AsyncGenerator[list[bytes]]:
         """Iterate over only the payloads of the same batches as `batches`, which is the fastest way to read.
 
         Args:
@@ -339,7 +339,7 @@ class LedgerReader:
             async for batch in batches:
                 yield self._digester.payloads(batch)
 
-    def _confirmed_batches(self, first: int, last: int | None) -> AsyncGenerator[Sequence[bytes], None]:
+    def _confirmed_batches(self, first: int, last: int | None) -> AsyncGenerator[Sequence[bytes]]:
         first, last = INT("first", first), self._lac if last is None else INT("last", last)
         if first <= last:
             self._require_confirmed(first, last)
@@ -347,7 +347,7 @@ class LedgerReader:
 
     async def _batches_of(
         self, first: int, last: int, previous: Extent | None = None
-    ) -> AsyncGenerator[Sequence[bytes], None]:
+    ) -> AsyncGenerator[Sequence[bytes]]:
         """Yield the range as verified batches, and read ahead. `previous` describes the entries before it."""
         settings = self._settings
         if first <= last and not self._schedule.striped and not settings.parallel_reads:
@@ -572,7 +572,7 @@ class LedgerReader:
             raise self._lac_failure(failure)
         return self._lac
 
-    async def _lac_responses(self) -> AsyncGenerator[tuple[BookieIndex, EntryId | BookKeeperError], None]:
+    async def _lac_responses(self) -> AsyncGenerator[tuple[BookieIndex, EntryId | BookKeeperError]]:
         """Yield the LAC or error of each bookie in the last ensemble, in the order of their responses."""
         ensemble = self.metadata.last_segment.ensemble
 
@@ -650,7 +650,7 @@ class LedgerReader:
         count_error(self._meter, error)
         return error
 
-    def tail(self, first: int = FIRST_ENTRY_ID) -> AsyncGenerator[Entry, None]:
+    def tail(self, first: int = FIRST_ENTRY_ID) -> AsyncGenerator[Entry]:
         """Iterate over entries as they are confirmed, until the ledger is closed or deleted.
 
         It returns every entry that any bookie reports as confirmed. While bookies or the metadata store are
@@ -666,7 +666,7 @@ class LedgerReader:
         """
         return Tail(self._tail, first)
 
-    async def _tail(self, position: TailPosition) -> AsyncGenerator[Entry, None]:
+    async def _tail(self, position: TailPosition) -> AsyncGenerator[Entry]:
         async with aclosing(self._tail_batches(position.next_id)) as batches:
             async for batch in batches:
                 for entry in batch:
@@ -676,7 +676,7 @@ class LedgerReader:
                     yield entry
         position.ended = True
 
-    async def _tail_batches(self, next_id: int) -> AsyncGenerator[list[Entry], None]:
+    async def _tail_batches(self, next_id: int) -> AsyncGenerator[list[Entry]]:
         next_id = NON_NEGATIVE_INT("first", next_id)
         await self.follow()
         previous: Extent | None = None

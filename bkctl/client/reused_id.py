@@ -158,7 +158,7 @@ class ReusedIds:
             try:
                 async with running_time.timeout(timeout_s):
                     return bookie_id, await self._pool.channel(bookie_id).id_state(ledger_id, free=free)
-            except (BookKeeperError, TimeoutError):
+            except BookKeeperError, TimeoutError:
                 return bookie_id, None
 
         return dict(await asyncio.gather(*map(query, sorted(bookie_ids))))

@@ -351,7 +351,7 @@ def selection_of_parent() -> Selection | None:
         selection: Selection = (
             BadInputError(values) if isinstance(values, str) else Context(**values, pin=pin)
         )
-    except (ValueError, TypeError):
+    except ValueError, TypeError:
         return BadInputError(f"{INHERITED_VARIABLE} was not set by this version of bkctl; unset it")
     variables = {key: os.environ[key] for key in (URI_VARIABLE, NAME_VARIABLE) if key in os.environ}
     exported = _public_variables(selection) if isinstance(selection, Context) else {}

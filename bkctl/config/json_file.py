@@ -29,7 +29,7 @@ def read_object(path: Path) -> dict[str, Any]:
     try:
         with path.open("rb") as file:
             data = file.read(_BYTES_MAX + 1)
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return {}
     if len(data) > _BYTES_MAX:
         raise ValueError(f"it is larger than {format_bytes(_BYTES_MAX)}")

@@ -61,7 +61,7 @@ def split(text: str) -> list[str]:
 def _read_cookie(directory: str) -> Cookie | None:
     try:
         return cookie_format.decode(Path(directory, "current", "VERSION").read_bytes())
-    except (OSError, CorruptDataError):
+    except OSError, CorruptDataError:
         return None
 
 

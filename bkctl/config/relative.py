@@ -98,7 +98,7 @@ def _may_have_cookie(name: str) -> bool:
     for version in (Path(name, "current", "VERSION"), Path(name, "VERSION")):  # the latter in old layouts
         try:
             version.stat()
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             continue
         except OSError:  # a failed disk or a missing permission, which other checks report
             pass

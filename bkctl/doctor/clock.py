@@ -72,7 +72,7 @@ def _adjtimex() -> tuple[bool, float] | None:
     buffer = ctypes.create_string_buffer(_TIMEX_BYTES)  # with modes 0, nothing is set
     try:
         result = ctypes.CDLL(None, use_errno=True).adjtimex(buffer)
-    except (OSError, AttributeError):
+    except OSError, AttributeError:
         return None
     if result < 0:
         return None
@@ -92,7 +92,7 @@ def _timedatectl() -> bool | None:
         reported = subprocess.run(
             command, capture_output=True, text=True, timeout=2, check=True
         ).stdout.strip()
-    except (OSError, subprocess.SubprocessError):
+    except OSError, subprocess.SubprocessError:
         return None
     return {"yes": True, "no": False}.get(reported)
 

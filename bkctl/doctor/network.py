@@ -136,7 +136,7 @@ def _listener(port: int) -> tuple[int | None, str]:
             if listens and found.laddr.port == port:  # type: ignore[union-attr] # its type forgets the test
                 assert found.pid is not None
                 return found.pid, psutil.Process(found.pid).name()
-    except (psutil.Error, OSError):
+    except psutil.Error, OSError:
         pass
     return None, ""
 

@@ -117,5 +117,5 @@ def time_ms_of(value: Any) -> int | None:
     """Return a time column's value in milliseconds since 1970, or None if it is not a valid time."""
     try:
         return round(datetime.fromisoformat(value).timestamp() * 1000)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return None

@@ -67,7 +67,7 @@ def parse(text: str) -> Dlsn:
     elif text.strip():
         try:
             return decode(text.strip().encode())
-        except (CorruptDataError, UnicodeEncodeError):
+        except CorruptDataError, UnicodeEncodeError:
             pass
     raise BadInputError(f"{text!r} is not a position (DLSN); write SEGMENT,ENTRY,SLOT as in 2,300,4")
 

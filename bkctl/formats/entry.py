@@ -185,7 +185,7 @@ class Digester:
         _check_headers(ledger_id, first_entry_id, lac, length, sizes)
         lengths = list(accumulate(sizes, initial=length))
         columns = (repeat(ledger_id), count(first_entry_id), repeat(lac), lengths[1:])
-        return list(map(HEADER.pack, *columns)), lengths[-1]
+        return list(map(HEADER.pack, *columns, strict=False)), lengths[-1]
 
     def open_entry(self, body: bytes, ledger_id: int, entry_id: int) -> bytes:
         """Verify an entry's digest, ledger id and entry id, in this order, and return its payload.
@@ -328,7 +328,7 @@ def _fit(digest_type: DigestType, bodies: Sequence[bytes]) -> Iterable[bool]:
     end = HEADER_BYTES + DIGEST_BYTES[digest_type]
     headers, payloads = [body[:HEADER_BYTES] for body in bodies], [body[end:] for body in bodies]
     digests = _digests_of(digest_type, b"")(headers, payloads)
-    return map(eq, digests, [body[HEADER_BYTES:end] for body in bodies])
+    return map(eq, digests, [body[HEADER_BYTES:end] for body in bodies], strict=True)
 
 
 def _digests_of(digest_type: DigestType, password: bytes) -> _Digests:
@@ -337,10 +337,14 @@ def _digests_of(digest_type: DigestType, password: bytes) -> _Digests:
         from bkctl.runtime.crc import crc32c
 
         pack_crc32c = Struct(">I").pack
-        return lambda headers, payloads: map(pack_crc32c, map(crc32c, payloads, map(crc32c, headers)))
+        return lambda headers, payloads: map(
+            pack_crc32c, map(crc32c, payloads, map(crc32c, headers), strict=True)
+        )
     if digest_type is DigestType.CRC32:
         pack_crc32 = Struct(">Q").pack
-        return lambda headers, payloads: map(pack_crc32, map(zlib.crc32, payloads, map(zlib.crc32, headers)))
+        return lambda headers, payloads: map(
+            pack_crc32, map(zlib.crc32, payloads, map(zlib.crc32, headers), strict=True)
+        )
     if digest_type is DigestType.MAC:
         key = mac_key(password)
         return lambda headers, payloads: (

@@ -186,7 +186,7 @@ def decode(data: bytes) -> HistoryNode:
             {key: _text(value) for key, value in document["states"].items()},
             {key: (_number(start), _number(count)) for key, (start, count) in document["rates"].items()},
         )
-    except (ValueError, TypeError, KeyError, AttributeError):
+    except ValueError, TypeError, KeyError, AttributeError:
         raise CorruptDataError("it is not a list of events") from None
 
 

@@ -156,7 +156,7 @@ def decode_struct(data: bytes) -> dict[str, Any]:
                 raise ValueError
             if isinstance(value, str):
                 value.encode()  # JSON can have lone surrogates, which no path or server name has
-    except (ValueError, KeyError, AttributeError):
+    except ValueError, KeyError, AttributeError:
         raise CorruptDataError(f"{data[:80]!r} is not a Thrift struct in JSON") from None
     return values
 

@@ -100,7 +100,7 @@ def pack_records(payloads: list[bytes], txids: list[int], position: int) -> byte
     """Pack consecutive user records, the first of which has `position`."""
     first = position << POSITION_SHIFT
     metas = range(first, first + (len(payloads) << POSITION_SHIFT), 1 << POSITION_SHIFT)
-    headers = map(_RECORD.pack, metas, txids, map(len, payloads))
+    headers = map(_RECORD.pack, metas, txids, map(len, payloads), strict=False)
     return b"".join(chain.from_iterable(zip(headers, payloads, strict=True)))
 
 

@@ -84,7 +84,7 @@ def decode_flag(data: bytes, path: str) -> Migration:
     try:
         content = parse_json(data) if len(data) <= _FLAG_BYTES_MAX else {}
         phase, target = Phase(content["phase"]), content.get("targetUrl")
-    except (ValueError, TypeError, KeyError):
+    except ValueError, TypeError, KeyError:
         return Migration(Phase.COPYING, fault=f"its flag {path} cannot be parsed")
     return Migration(phase, target if isinstance(target, str) else "")
 

@@ -23,7 +23,7 @@ def find_process(pid: int) -> ProcessStatus | None:
 def _read_proc(pid: int) -> ProcessStatus | None:
     try:
         stat = Path(f"/proc/{pid}/stat").read_bytes()
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return None
     fields = stat.rpartition(b")")[2].split()  # the name may contain spaces and parentheses
     if not fields:  # the process is being removed

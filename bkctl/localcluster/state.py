@@ -122,7 +122,7 @@ def read_state(directory: Path) -> ClusterState:
         previous = content.pop("previous_context", None)  # written before 0.1.0
         way_back = tuple(map(str, content.pop("way_back", [previous] if previous else [])))
         return ClusterState(bookies=bookies, supervisor=supervisor, way_back=way_back, **content)
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         raise NotFoundError(
             f"no local cluster in {directory}; start one with '{Command('cluster up')}'"
         ) from None

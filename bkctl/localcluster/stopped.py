@@ -27,7 +27,7 @@ def find_stopped(uri: str, unavailable: Collection[str]) -> StoppedBookies | Non
     try:
         directory = directory_of(uri)
         state = read_state(directory)
-    except (BkctlError, OSError):  # it is not a local cluster
+    except BkctlError, OSError:  # it is not a local cluster
         return None
     stopped = tuple(
         bookie.bookie_id

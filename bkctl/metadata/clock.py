@@ -20,6 +20,6 @@ async def store_time_ms(tree: MetadataTree, parent: str) -> int:
                 await tree.create(path, ephemeral=True)
                 stat = await tree.exists(path)
             await tree.delete_if_exists(path)
-    except (MetadataAccessError, MetadataMigrationError):
+    except MetadataAccessError, MetadataMigrationError:
         return now_ms()
     return stat.ctime_ms

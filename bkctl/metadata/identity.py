@@ -57,7 +57,7 @@ async def identify(tree: MetadataTree, root: str) -> str | None:
     """Return the instance id, or None if it is missing or unreadable, so that repairs remain possible."""
     try:
         return await read_instance_id(tree, root)
-    except (CorruptDataError, MetadataAccessError):
+    except CorruptDataError, MetadataAccessError:
         return None
 
 

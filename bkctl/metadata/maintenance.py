@@ -126,7 +126,7 @@ class MaintenanceManager:
                 return self._clock[0] + int(age_s * 1000)
             try:
                 return await self._read_clock()
-            except (MetadataAccessError, MetadataMigrationError):
+            except MetadataAccessError, MetadataMigrationError:
                 return now_ms()
 
     async def _read_clock(self) -> int:

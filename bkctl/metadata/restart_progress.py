@@ -103,7 +103,7 @@ class RestartProgress:
                 await self._tree.create(self._path, data)
             elif data is not None and found is not None:
                 await self._tree.set(self._path, data, found.stat.version)
-        except (BadVersionError, NodeExistsError, NoNodeError):
+        except BadVersionError, NodeExistsError, NoNodeError:
             raise _taken_over() from None
         self._seen = await self._tree.get_if_exists(self._path)
 

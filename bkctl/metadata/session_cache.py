@@ -205,7 +205,7 @@ class _BorrowedTree(WrappedTree):
         self._uncertain += ephemeral
         try:
             yield
-        except (NodeExistsError, NoNodeError):
+        except NodeExistsError, NoNodeError:
             self._uncertain -= ephemeral
             raise
         self._uncertain -= ephemeral

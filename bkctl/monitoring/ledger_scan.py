@@ -494,7 +494,7 @@ class LedgerScanner:
             scan.add_damaged()
         return corrupt
 
-    async def _batches(self, scan: LedgerScan, begin: int) -> "AsyncGenerator[list[LedgerResult], None]":
+    async def _batches(self, scan: LedgerScan, begin: int) -> "AsyncGenerator[list[LedgerResult]]":
         """Yield all ledgers in non-empty batches: first those from `begin` on, and then those below it."""
         strays: set[str] = set()
 

@@ -122,4 +122,4 @@ def _present(listed: EntryListing, expected: tuple[int, ...], last_entry_id: int
     counts = merge_buckets(listed.counts, then, now) if then < now else listed.counts
     if listed.last_entry_id < last_entry_id:
         counts = counts[: (listed.last_entry_id + 1) // now]
-    return tuple(map(min, counts, expected))
+    return tuple(map(min, counts, expected, strict=False))

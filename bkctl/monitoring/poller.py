@@ -105,7 +105,7 @@ class ClusterPoller:
         async for snapshot in self.snapshots():
             publish(snapshot)
 
-    async def snapshots(self) -> AsyncGenerator[Snapshot, None]:
+    async def snapshots(self) -> AsyncGenerator[Snapshot]:
         """Yield a snapshot at each interval, indefinitely."""
         self.scanner.begin()
         loop = asyncio.get_running_loop()
@@ -356,7 +356,7 @@ class ClusterPoller:
     async def _look_up(self, ledger_id: LedgerId) -> LedgerRow | None:
         try:
             stored = await self._source.ledger(ledger_id)
-        except (NoSuchLedgerOnMetadataServerError, IncorrectParameterError):
+        except NoSuchLedgerOnMetadataServerError, IncorrectParameterError:
             return None
         return ledger_row(ledger_id, stored.value, self.scanner.streams.owner_of(ledger_id))
 

@@ -110,7 +110,7 @@ class Recording:
         header = self._file.readline(1024)
         try:
             kind = parse_json(header)["kind"]
-        except (ValueError, TypeError, KeyError):
+        except ValueError, TypeError, KeyError:
             kind = None
         if kind != _HEADER["kind"]:
             raise BadInputError(f"{self.path} is not a recording of 'top --record'")

@@ -41,7 +41,7 @@ def read_version_bytes(path: Path) -> bytes:
     try:
         with path.open("rb") as file:
             return file.read(cookie_format.MAX_COOKIE_BYTES + 1)
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         what = "no VERSION in" if path.parent.is_dir() else "no directory"
         raise NotFoundError(f"{what} {path.parent}; specify a directory that a bookie has written") from None
 

@@ -53,7 +53,7 @@ def log_files(directories: Sequence[Path]) -> list[LogFile]:
 def _listed(path: Path) -> LogFile | None:
     try:
         return log_file(path)
-    except (NotFoundError, FileNotFoundError):
+    except NotFoundError, FileNotFoundError:
         return None
     except OSError as exc:
         return LogFile(

@@ -19,7 +19,7 @@ def file_status(path: Path) -> os.stat_result:
     """Return the status of a regular file. Raises NotFoundError, BadInputError for other types, OSError."""
     try:
         status = path.stat()
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         raise NotFoundError(f"no file {path}") from None
     if not stat.S_ISREG(status.st_mode):
         what = "a directory" if stat.S_ISDIR(status.st_mode) else "not a regular file"

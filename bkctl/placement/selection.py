@@ -133,7 +133,7 @@ def _adheres_as_well(
         accepted = sum(policy.accepts(view, bookie_id) for bookie_id in ensemble)
         return policy.is_spread(view, quorums, ensemble), policy.adherence(view, quorums, ensemble), accepted
 
-    return all(map(ge, merits(one), merits(other)))
+    return all(map(ge, merits(one), merits(other), strict=True))
 
 
 def _healthy_first(cluster: Cluster, avoid: Collection[BookieId]) -> tuple[Cluster, Cluster]:

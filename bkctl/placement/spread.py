@@ -105,7 +105,7 @@ class SpreadPolicy(PlacementPolicy):
             for rule, excused in [*((rule, repeat(False)) for rule in rules), (rules[-1], broken)]:
                 for location in nearest:
                     after = [*locations[:index], location, *locations[index + 1 :]]
-                    if all(map(or_, _kept(after, quorums, index, rule), excused)):
+                    if all(map(or_, _kept(after, quorums, index, rule), excused, strict=False)):
                         return free[location][0]
         return None
 

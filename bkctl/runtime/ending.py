@@ -330,7 +330,7 @@ class _LoopExit:
         with suppress(StopIteration):
             self._hook.asend(None).send(None)
 
-    async def _until_shutdown(self) -> AsyncGenerator[None, None]:
+    async def _until_shutdown(self) -> AsyncGenerator[None]:
         try:
             yield
         finally:

@@ -116,7 +116,7 @@ def fit_terminal(text: str, stream: TextIO) -> str:
 def _terminal_columns(stream: TextIO) -> int:
     try:
         return os.get_terminal_size(stream.fileno()).columns
-    except (OSError, ValueError):  # a file, a pipe or a stream in memory
+    except OSError, ValueError:  # a file, a pipe or a stream in memory
         return 0
 
 
@@ -149,7 +149,7 @@ def _is_journald(stream: TextIO) -> bool:
         return False
     try:
         status = os.fstat(stream.fileno())
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return False
     return named == f"{status.st_dev}:{status.st_ino}"
 

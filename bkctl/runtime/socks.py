@@ -86,7 +86,7 @@ class SocksProxy:
         """
         try:
             request = socks5.ConnectRequest(host.strip("[]"), port).dumps()
-        except (ValueError, OverflowError):
+        except ValueError, OverflowError:
             raise connection_errors.NameLookupError(socket.EAI_NONAME, host) from None
         connection = await self._open_session()
         try:
@@ -133,7 +133,7 @@ class SocksProxy:
             request = socks5.AuthRequest(self.user, self.password).dumps()
             try:
                 socks5.AuthReply.loads(await _exchange(connection, request, socks5.AuthReply.SIZE))
-            except (ReplyError, ConnectionError):
+            except ReplyError, ConnectionError:
                 raise self._error("rejects the user or the password in its URL") from None
 
     async def _request_connection(self, connection: socket.socket, request: bytes) -> str:

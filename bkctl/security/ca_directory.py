@@ -125,7 +125,7 @@ def check_request(name: str, hosts: Sequence[str], role: str) -> None:
 def _certificate_in(path: Path) -> x509.Certificate | None:
     try:
         return x509.load_pem_x509_certificate(path.read_bytes())
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
 
 

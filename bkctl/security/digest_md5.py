@@ -194,5 +194,5 @@ def _directives(token: bytes) -> dict[bytes, bytes]:
 def _text(directives: Mapping[bytes, bytes], name: bytes) -> str:
     try:
         return directives[name].decode()
-    except (KeyError, UnicodeDecodeError):
+    except KeyError, UnicodeDecodeError:
         raise UnauthorizedAccessError(f"a DIGEST-MD5 message has no {name.decode()}") from None

@@ -231,7 +231,7 @@ def _is_available(context: ssl.SSLContext, name: str) -> bool:
     """Return whether OpenSSL has a cipher suite of TLS 1.2. This changes the suites of `context`."""
     try:
         context.set_ciphers(_openssl_name(name))
-    except (ssl.SSLError, ValueError):
+    except ssl.SSLError, ValueError:
         return False
     return True
 

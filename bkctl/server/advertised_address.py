@@ -125,7 +125,7 @@ def _cookie_host(settings: BookieSettings) -> str:
     try:
         version = Path(settings.journal_directories[0], "current", "VERSION").read_bytes()
         return cookie_format.decode(version).bookie_id.rpartition(":")[0]
-    except (OSError, CorruptDataError):
+    except OSError, CorruptDataError:
         return ""
 
 

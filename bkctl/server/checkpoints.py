@@ -111,7 +111,7 @@ class CheckpointSchedule:
         started_ns = statistics.now_ns()
         try:
             await self._isolation.checkpoint(partial(flush, self._bookie.resume_writers))
-        except (OSError, CorruptDataError):
+        except OSError, CorruptDataError:
             statistics.failed_checkpoints += 1
             raise
         self._identifier.note_checkpoint()

@@ -17,7 +17,7 @@ def check_digest(
         metadata = (
             asyncio.run_coroutine_threadsafe(ledgers.read(LedgerId(record.ledger_id)), loop).result().value
         )
-    except (NoSuchLedgerOnMetadataServerError, MetadataSerializationError):
+    except NoSuchLedgerOnMetadataServerError, MetadataSerializationError:
         return None
     if metadata.digest_type is None:  # metadata format 1
         return None

@@ -19,7 +19,7 @@ def read_label(fs: Fs, current: Path) -> DirectoryLabel | None:
     """Return the label in a `current` directory, or None if it is missing or corrupt. Raises OSError."""
     try:
         return fmt.decode_label(read_file(fs, current / fmt.LABEL_NAME, fmt.LABEL_BYTES_MAX))
-    except (FileNotFoundError, NotADirectoryError, CorruptDataError):
+    except FileNotFoundError, NotADirectoryError, CorruptDataError:
         return None
 
 

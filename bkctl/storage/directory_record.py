@@ -20,7 +20,7 @@ def read_copy(fs: Fs, current: Path) -> DirectoryRecord | None:
     """Return the copy in one `current` directory, or None. Raises OSError, CorruptDataError."""
     try:
         return fmt.decode(read_file(fs, current / fmt.RECORD_NAME, fmt.RECORD_BYTES_MAX))
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return None
 
 

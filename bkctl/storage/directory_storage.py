@@ -455,7 +455,7 @@ class DirectoryStorage(LedgerStates["DirectoryStorage"]):
                 if end is not None:
                     yield True
             self._ledgers.compact()
-        except (OSError, CorruptDataError):
+        except OSError, CorruptDataError:
             self._locations.has_garbage = True
             raise
 

@@ -86,7 +86,7 @@ class ReplayOverflow:
             try:
                 with open_file(self._fs, self._paths[run.places["file"][row]]) as fd:
                     return self._read(fd, run, row)
-            except (OSError, CorruptDataError):
+            except OSError, CorruptDataError:
                 if self.has(ledger_id, entry_id):  # otherwise it was flushed, and its file deleted
                     raise
         return None
@@ -102,7 +102,7 @@ class ReplayOverflow:
                     break
                 records += len(entry).to_bytes(SIZE_BYTES) + entry
                 count += 1
-        except (OSError, CorruptDataError):
+        except OSError, CorruptDataError:
             if not count:
                 raise
         return bytes(records), count

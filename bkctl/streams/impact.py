@@ -75,7 +75,7 @@ async def count_until(
         try:
             async with lookup_timeout(positions.client, _COUNT_TIMEOUT_S, max_s):
                 return await positions.records_before(segments, position)
-        except (BookKeeperError, CorruptDataError, TimeoutError):
+        except BookKeeperError, CorruptDataError, TimeoutError:
             return None
 
     earlier = list(dict.fromkeys(start for start in starts if start < end))

@@ -228,7 +228,7 @@ class Positions:
         ]
         return start + (following[0].position - 1 if following else records[-1].position)
 
-    async def _backwards(self, segment: LogSegment) -> AsyncGenerator[tuple[int, list[StoredRecord]], None]:
+    async def _backwards(self, segment: LogSegment) -> AsyncGenerator[tuple[int, list[StoredRecord]]]:
         """Yield the entries of a segment that contain user records, newest first."""
         async with await self._open(segment.ledger_id) as reader:
             end, count = int(reader.last_add_confirmed), 2  # the last entry is often a control record

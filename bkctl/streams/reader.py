@@ -79,7 +79,7 @@ class LogReader:
         """Iterate over the records one by one."""
         return DirectTail(self._records)
 
-    def batches(self) -> AsyncGenerator[list[LogRecord], None]:
+    def batches(self) -> AsyncGenerator[list[LogRecord]]:
         """Iterate over the records in batches, which is faster than one by one.
 
         Returns:
@@ -88,7 +88,7 @@ class LogReader:
         """
         return Tail(partial(self._batches, list))
 
-    def record_iterators(self) -> AsyncGenerator[Iterator[LogRecord], None]:
+    def record_iterators(self) -> AsyncGenerator[Iterator[LogRecord]]:
         """Iterate over the records in batches, while tracking the position record by record.
 
         Returns:
@@ -99,7 +99,7 @@ class LogReader:
 
     async def _records(
         self, direct: AbstractContextManager[None], progress: TailPosition
-    ) -> AsyncGenerator[LogRecord, None]:
+    ) -> AsyncGenerator[LogRecord]:
         source = self._source
         source.begin()
         with direct:
@@ -110,7 +110,7 @@ class LogReader:
 
     async def _batches(
         self, convert: Callable[[Iterator[LogRecord]], Any], progress: TailPosition
-    ) -> AsyncGenerator[Any, None]:
+    ) -> AsyncGenerator[Any]:
         source = self._source
         source.begin()
         while source.decode() or await source.fill(follows=self._follows):

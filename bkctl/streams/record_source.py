@@ -285,14 +285,14 @@ class RecordSource:
                 return not self._follows and not self._is_lac_stale
         return False
 
-    def _entries(self, reader: LedgerReader, first: EntryId, *, singly: bool) -> AsyncGenerator[Entry, None]:
+    def _entries(self, reader: LedgerReader, first: EntryId, *, singly: bool) -> AsyncGenerator[Entry]:
         """Yield entries until the ledger is closed or gone, or without `follows` up to its LAC."""
         if singly:
             return _one_by_one(reader, first)
         # `tail` would keep waiting for an unreadable entry after a truncation has removed it.
         return reader.tail(first) if self._follows and not reader.closed else reader.entries(first)
 
-    async def _pass_on(self, source: AsyncGenerator[Entry, None]) -> None:
+    async def _pass_on(self, source: AsyncGenerator[Entry]) -> None:
         """Pass on entries to the callers. This returns or raises only after they have all been taken."""
         self._has_ledger, self._is_lac_stale = True, False
         fetched, size = self._fetched, 0
@@ -330,6 +330,6 @@ class RecordSource:
         )
 
 
-async def _one_by_one(reader: LedgerReader, first: int) -> AsyncGenerator[Entry, None]:
+async def _one_by_one(reader: LedgerReader, first: int) -> AsyncGenerator[Entry]:
     for entry_id in range(first, reader.last_add_confirmed + 1):
         yield (await reader.read(entry_id, entry_id))[0]

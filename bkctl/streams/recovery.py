@@ -234,7 +234,7 @@ class StreamLedgers:
     async def _can_place(self, sizes: Replication) -> bool:
         try:
             await self._client.chooser.ensemble(sizes, {})
-        except (NotEnoughBookiesError, IncorrectParameterError):
+        except NotEnoughBookiesError, IncorrectParameterError:
             return False
         return True
 

@@ -41,7 +41,7 @@ class SmallSegment:
                     self.entries = [entry async for entry in entries]
         return self
 
-    async def entries_from(self, first: int) -> AsyncGenerator[Entry, None]:
+    async def entries_from(self, first: int) -> AsyncGenerator[Entry]:
         assert self.entries is not None
         for entry in self.entries[first:]:
             yield entry
@@ -53,7 +53,7 @@ class SmallSegments:
     def __init__(self, client: BookKeeper, password: bytes) -> None:
         self._client, self._password = client, password
         self._planned: deque[int] = deque()  # the ledgers that `_ahead` has yet to yield
-        self._ahead: AsyncGenerator[SmallSegment, None] | None = None
+        self._ahead: AsyncGenerator[SmallSegment] | None = None
         self._number: int | None = None  # of the last segment that was taken
 
     async def take(self, segment: LogSegment, segments: Sequence[LogSegment]) -> SmallSegment | None:

@@ -222,7 +222,7 @@ class StreamStore:
             wanted = [n for n in names if is_segment_name(n) and _number(n) >= first_number - 1]
             nodes = [node for node in await self.read_nodes([*map(paths.segment, wanted)]) if node]
             if len(nodes) == len(wanted):
-                return list(map(partial(_segment_node, paths), wanted, nodes))
+                return list(map(partial(_segment_node, paths), wanted, nodes, strict=True))
         raise ConflictError(f"the segments of stream {name} change faster than they can be read; try again")
 
     async def now_ms(self, name: str) -> int:
@@ -249,7 +249,7 @@ class StreamStore:
             raise no_stream_error(name) from None
         if version.data != VERSION:
             raise CorruptDataError(f"{paths.version} is {version.data[:20]!r}: unsupported stream version")
-        allocation, highest, max_txid = map(_value, wanted[1:], nodes)
+        allocation, highest, max_txid = map(_value, wanted[1:], nodes, strict=False)
         allocated = LedgerId(allocation) if nodes[0].data else None
         return StreamVersions(
             Versioned(allocated, nodes[0].stat.version),

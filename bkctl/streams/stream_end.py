@@ -151,6 +151,6 @@ async def _first_with_records(reader: LedgerReader, segment: LogSegment, entry_i
             (entry,) = await reader.read_unconfirmed(entry_id, entry_id)
             if user_records_of(records_in(entry.payload, segment, entry_id)):
                 return entry_id
-        except (BookKeeperError, CorruptDataError):
+        except BookKeeperError, CorruptDataError:
             return entry_id
     return None

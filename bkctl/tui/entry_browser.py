@@ -185,7 +185,7 @@ class EntryBrowser(Container):
                 if is_growing:
                     await asyncio.sleep(_FOLLOW_S)
                     await window.log.wait_for_items()
-            except (NotFoundError, PasswordNeededError, UnauthorizedAccessError):
+            except NotFoundError, PasswordNeededError, UnauthorizedAccessError:
                 raise
             except BkctlError as error:
                 self._say(f"waiting: {error}", error=True)

@@ -54,7 +54,7 @@ def _is_json(payload: bytes) -> bool:
         return False
     try:
         json.loads(payload.decode(), parse_int=str, parse_float=str)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return False
     return True
 

@@ -266,7 +266,7 @@ async def test_parents_are_made_while_others_prune_them(driver: Driver) -> None:
                 for path in ("/a/b/c", "/a/b", "/a"):
                     try:
                         await other.delete(path, ANY_VERSION)
-                    except (NoNodeError, NotEmptyError):
+                    except NoNodeError, NotEmptyError:
                         pass
                 await asyncio.sleep(0.001)
 

@@ -118,7 +118,7 @@ def struck_everywhere(work: Work, kind: str, layout: dict[str, int], **fault: An
             try:
                 before.start()
                 fences_in_the_end(work)(before)
-            except (BookieStoppedError, OSError):
+            except BookieStoppedError, OSError:
                 stopped = True
         if not strike.struck:
             return nth

@@ -54,7 +54,7 @@ class Bookie:
                         assert answer.rc == 0, answer
                         assert answer.entry == entry(ledger_id, entry_id)
                 assert (await wire.ask(add(FENCED, 0))).rc == ResultCode.EFENCED.rc
-        except (BkctlError, OSError):
+        except BkctlError, OSError:
             return True
         return False
 

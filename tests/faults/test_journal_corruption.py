@@ -80,7 +80,7 @@ class Crashed:
         """Return whether the start is rejected. If not, assert that no acknowledged entry is missing."""
         try:
             missing = self.missing(changes)
-        except (CorruptDataError, BookieStartError):
+        except CorruptDataError, BookieStartError:
             return True
         assert not missing, f"{where}: started without {sorted(missing)}"
         return False

@@ -119,7 +119,7 @@ class Disks:
     def _flushed(self) -> bool:
         try:
             return self.unflushed_records() == 0
-        except (OSError, BookieStartError):  # a checkpoint has just deleted the journal
+        except OSError, BookieStartError:  # a checkpoint has just deleted the journal
             return False
 
     def unflushed_records(self) -> int:

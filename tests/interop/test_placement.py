@@ -74,7 +74,7 @@ def test_java_judges_and_refuses_alike(driver: JavaDriver, case: Case) -> None:
         cluster = Cluster(bookies, locations)
         try:
             ensembles.append(case.ours.new_ensemble(cluster, quorums))
-        except (NotEnoughBookiesError, IncorrectParameterError):
+        except NotEnoughBookiesError, IncorrectParameterError:
             pass
     others = [
         draw.sample([*racks], quorums.ensemble_size)

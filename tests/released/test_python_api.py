@@ -20,7 +20,7 @@ def breaks(name: str, before: list[str]) -> list[str]:
     """Lists what has gone from `name`, and the parameters that its released functions newly require."""
     try:
         today = describe_today(name)
-    except (ImportError, AttributeError):
+    except ImportError, AttributeError:
         return [f"{name} has gone"]
     functions = {line.partition("(")[0] for line in before if "(" in line}
     gone = [line for line in before if line not in today and not line.endswith(REQUIRED)]

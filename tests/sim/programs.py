@@ -106,7 +106,7 @@ class Program:
             while True:
                 try:
                     await self.client.pool.channel(bookie_id).read_entry(LEDGER_ID + 1, 0)
-                except (BookieHandleNotAvailableError, RequestTimeoutError):
+                except BookieHandleNotAvailableError, RequestTimeoutError:
                     await asyncio.sleep(self.settings.read_timeout_ms / 1000)
                 except NEGATIVE:
                     return

@@ -156,7 +156,7 @@ class Rereplicator(Program):
             channel.send_adds(LEDGER_ID, frames)
             async with asyncio.timeout(self.settings.add_timeout_ms / 1000):
                 await self._stored_all
-        except (BookKeeperError, TimeoutError):
+        except BookKeeperError, TimeoutError:
             raise _SegmentSkippedError("a replica cannot be stored") from None
         finally:
             channel.detach(LEDGER_ID)
@@ -194,7 +194,7 @@ class Rereplicator(Program):
                 return metadata
             try:
                 stored = await self.store.ledgers.write(LEDGER_ID, wanted, metadata.version)
-            except (MetadataVersionError, MetadataUnreachableError):
+            except MetadataVersionError, MetadataUnreachableError:
                 metadata = await self.store.ledgers.read(LEDGER_ID)
                 if self._swapped(metadata.value, segment.first_entry_id, new) is not None:
                     self._cover("CasConflict, still needed")

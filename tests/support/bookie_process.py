@@ -188,7 +188,7 @@ def _suspend(pid: int) -> None:
         stats = Path(f"/proc/{pid}/task").glob("*/stat")
         try:
             return all(stat.read_text().rpartition(")")[2].split()[0] in "TZ" for stat in stats)
-        except (FileNotFoundError, ProcessLookupError):  # a thread has just exited
+        except FileNotFoundError, ProcessLookupError:  # a thread has just exited
             return False
 
     eventually(has_stopped, f"process {pid} has stopped")

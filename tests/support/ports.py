@@ -23,5 +23,5 @@ def port_below_a_taken_one() -> tuple[int, socket.socket]:
         port = free_port()
         try:
             return port, socket.create_server(("127.0.0.1", port + 1))
-        except (OSError, OverflowError):  # the next port is in use or out of range
+        except OSError, OverflowError:  # the next port is in use or out of range
             continue

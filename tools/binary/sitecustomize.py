@@ -38,7 +38,7 @@ def describe_unfit_library() -> str:
         found = os.confstr("CS_GNU_LIBC_VERSION") or ""
         if tuple(map(int, found.split()[1].split(".")[:2])) >= GLIBC_MIN:
             return ""
-    except (OSError, ValueError, IndexError):  # musl with a compatibility layer
+    except OSError, ValueError, IndexError:  # musl with a compatibility layer
         found = "another C library"
     return f"this build needs glibc {GLIBC_MIN[0]}.{GLIBC_MIN[1]} or newer, but this system has {found}"
 

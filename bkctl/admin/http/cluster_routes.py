@@ -62,7 +62,7 @@ class ClusterRoutes:
             for bookie_id in found:
                 try:
                     hosts[bookie_id] = (await registration.resolve(bookie_id)).host
-                except (BookieHandleNotAvailableError, CorruptDataError):
+                except BookieHandleNotAvailableError, CorruptDataError:
                     address = bookie_id_format.spelled_address(bookie_id)
                     hosts[bookie_id] = None if address is None else address.host
         return json_response(hosts)

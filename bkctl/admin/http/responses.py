@@ -44,7 +44,7 @@ async def read_json_object(request: web.Request) -> Mapping[str, Any]:
             body = await request.text()
     except TimeoutError:
         raise web.HTTPRequestTimeout(text=f"the body was not complete after {IDLE_TIMEOUT_S} s") from None
-    except (UnicodeError, LookupError):
+    except UnicodeError, LookupError:
         raise web.HTTPBadRequest(text="the body is not text in the charset that the request names") from None
     if not body.strip():
         return {}

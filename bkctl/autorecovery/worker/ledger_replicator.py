@@ -171,7 +171,7 @@ class LedgerReplicator:
             for fragment in group:
                 try:
                     await self._fragment_replicator.fill(ledger_id, metadata, fragment)
-                except (MetadataStoreError, NoSuchLedgerOnMetadataServerError):
+                except MetadataStoreError, NoSuchLedgerOnMetadataServerError:
                     raise
                 except OpenFragmentRejectedError:
                     rejecting.add(fragment.bookie_id)

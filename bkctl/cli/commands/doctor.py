@@ -180,7 +180,7 @@ def _working_directory(settings: "BookieSettings", asked: _Run) -> list[Check]:
 def _own_id(settings: "BookieSettings") -> str:
     try:
         return str(resolve_own_bookie_id(settings))
-    except (BadInputError, BookieStartError):  # the other checks report it with its reason
+    except BadInputError, BookieStartError:  # the other checks report it with its reason
         return ""
 
 
@@ -372,7 +372,7 @@ def _users(settings: "BookieSettings") -> dict[Path, int]:
         directories = BookieDirectories.of(
             *([str(home / name) for name in names] for names in directories_by_key(settings).values())
         )
-    except (NotFoundError, OSError):
+    except NotFoundError, OSError:
         return {}
     return directories.processes()
 

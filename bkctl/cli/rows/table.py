@@ -116,7 +116,9 @@ class TableFormat(RowFormat):
             head = self._narrow.head()
         if not self._options.no_headers:
             self._stream.write((f"\x1b[1m{head}\x1b[0m" if self._color else head) + "\n")
-        self._write_lines(self._stream.write, map(self._line, lines, self._measured), self._measured)
+        self._write_lines(
+            self._stream.write, map(self._line, lines, self._measured, strict=False), self._measured
+        )
         self._measured = []
         self._started = True
 
@@ -153,7 +155,7 @@ def colored(text: str, color: str) -> str:
 
 
 def _padded(cells: Sequence[str], widths: Sequence[int]) -> str:
-    return "  ".join(map(str.ljust, cells, widths)).rstrip()
+    return "  ".join(map(str.ljust, cells, widths, strict=False)).rstrip()
 
 
 def _plain_titles(columns: Sequence[Column]) -> list[str]:

@@ -24,7 +24,7 @@ def read_position(cluster: str) -> "ScanPosition":
     try:
         first, damaged = _read()[cluster]
         return ScanPosition(int(first), tuple(map(int, damaged)))
-    except (KeyError, TypeError, ValueError):
+    except KeyError, TypeError, ValueError:
         return ScanPosition()
 
 
@@ -49,6 +49,6 @@ def _read() -> dict[str, Any]:
     try:
         with _path().open("rb") as file:
             found = json.loads(file.read(_FILE_BYTES_MAX))
-    except (OSError, ValueError, RecursionError):
+    except OSError, ValueError, RecursionError:
         return {}
     return found if isinstance(found, dict) else {}

@@ -61,7 +61,7 @@ def response_timeout_ms() -> int:
 
 async def poll_snapshots(
     refresh_s: float, query: "LedgerQuery | None" = None, *, history: bool = False
-) -> "AsyncGenerator[Snapshot, None]":
+) -> "AsyncGenerator[Snapshot]":
     """Yield a snapshot at each interval. Raises MetadataStoreError if the store is unavailable.
 
     `history` includes the stored events, which show since when a bookie is lost.

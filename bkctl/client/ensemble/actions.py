@@ -166,7 +166,7 @@ class ActionRunner:
             current = (await running_time.wait_for(read, timeout_s)).value
         except NoSuchLedgerOnMetadataServerError:
             return False
-        except (BkctlError, TimeoutError):
+        except BkctlError, TimeoutError:
             return True
         return not current.closed and is_same_ledger(current, self._machine.metadata)
 

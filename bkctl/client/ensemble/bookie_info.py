@@ -47,7 +47,7 @@ class BookieInfoReader:
         try:
             async with running_time.timeout(_TIMEOUT_S):
                 capacity = await self._pool.channel(bookie_id).capacity()
-        except (BookKeeperError, TimeoutError):
+        except BookKeeperError, TimeoutError:
             return
         self._free[bookie_id] = max(1, capacity.usable_bytes + capacity.reclaimable_bytes)  # 0 is unknown
         self._due_s[bookie_id] = now + self._interval_s

@@ -116,5 +116,5 @@ class JoinCheck:
             return read_header(await channel.read_last(self._ledger_id)).entry_id
         except _NO_RESPONSE:
             raise
-        except (BookKeeperError, CorruptDataError):  # a reader would get no entry either
+        except BookKeeperError, CorruptDataError:  # a reader would get no entry either
             return INVALID_ENTRY_ID

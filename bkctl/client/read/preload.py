@@ -28,11 +28,11 @@ def size_in_memory(metadata: LedgerMetadata) -> int:
     return metadata.length + (metadata.last_entry_id + 1) * OVERHEAD_BYTES
 
 
-async def preload_ledgers[T: Preloadable](ledgers: Iterable[T], bytes_max: int) -> AsyncGenerator[T, None]:
+async def preload_ledgers[T: Preloadable](ledgers: Iterable[T], bytes_max: int) -> AsyncGenerator[T]:
     """Yield the ledgers in order, opened and preloaded. The caller must finish each before the next."""
     window, released, held_bytes = ReadWindow(), asyncio.Event(), 0
 
-    async def admit(opened: AsyncIterable[T]) -> AsyncGenerator[T, None]:
+    async def admit(opened: AsyncIterable[T]) -> AsyncGenerator[T]:
         nonlocal held_bytes
         async for ledger in opened:
             while held_bytes + ledger.preload_bytes > bytes_max:

@@ -59,9 +59,7 @@ class ReadAhead[T]:
         self._started = 0
         self._probe: tuple[int, asyncio.Task[T]] | None = None  # with the index of its entry
 
-    async def batches(
-        self, entry_ids: Iterable[int], *, previous: Extent | None = None
-    ) -> AsyncGenerator[T, None]:
+    async def batches(self, entry_ids: Iterable[int], *, previous: Extent | None = None) -> AsyncGenerator[T]:
         """Yield the result of each batch in order. `previous` describes entries that precede `entry_ids`."""
         self._planner.record_batch(previous)
         running: deque[tuple[asyncio.Task[T], int]] = deque()  # with the expected size of each
@@ -112,9 +110,7 @@ class ReadAhead[T]:
             return 0
         return count * self._replicas * (OVERHEAD_BYTES + extent.size_bytes // extent.entries)
 
-    async def _start_batches(
-        self, entry_ids: Iterable[int]
-    ) -> AsyncGenerator[tuple[asyncio.Task[T], int], None]:
+    async def _start_batches(self, entry_ids: Iterable[int]) -> AsyncGenerator[tuple[asyncio.Task[T], int]]:
         """Start one batch for each step, and yield what `_start` returns."""
         planner = self._planner
         parts = [entry_ids] if isinstance(entry_ids, range) else batched(entry_ids, _PLANNED_IDS_MAX)

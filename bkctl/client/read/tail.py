@@ -16,13 +16,13 @@ class TailPosition:
     ended: bool = False
 
 
-class Tail[T](AsyncGenerator[T, None]):
+class Tail[T](AsyncGenerator[T]):
     """Resumes at the next item after a cancellation or an error.
 
     A plain generator is exhausted after either, which its caller would mistake for the end of the data.
     """
 
-    def __init__(self, follow: Callable[[TailPosition], AsyncGenerator[T, None]], first: int = 0) -> None:
+    def __init__(self, follow: Callable[[TailPosition], AsyncGenerator[T]], first: int = 0) -> None:
         self._follow = follow
         self._position = TailPosition(first)
         self._entries: Any = follow(self._position)
@@ -54,7 +54,7 @@ class DirectTail[T](Tail[T]):
     __anext__: Any = property(attrgetter("_step"))
 
     def __init__(
-        self, follow: Callable[[AbstractContextManager[None], TailPosition], AsyncGenerator[T, None]]
+        self, follow: Callable[[AbstractContextManager[None], TailPosition], AsyncGenerator[T]]
     ) -> None:
         owner = weakref.proxy(self)  # a reference cycle would keep a dropped reader open
         super().__init__(lambda position: follow(_stepping_directly(owner), position))

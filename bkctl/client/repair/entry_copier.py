@@ -193,7 +193,7 @@ class EntryCopier:
             ):
                 body = await channel.read_last(ledger_id)
             return EntryId(read_header(body).entry_id)
-        except (BookieHandleNotAvailableError, RequestTimeoutError, TimeoutError):
+        except BookieHandleNotAvailableError, RequestTimeoutError, TimeoutError:
             return None
         except BookKeeperError:
             return INVALID_ENTRY_ID

@@ -200,7 +200,7 @@ class Capabilities:
     async def _responds(self, connection: BookieConnection[Any], request: Request) -> bool:
         try:
             await connection.request(*request(connection.machine), min(self._timeout_ms, _PROBE_TIMEOUT_MS))
-        except (RequestTimeoutError, ClientClosedError):
+        except RequestTimeoutError, ClientClosedError:
             raise
         except BookKeeperError as error:
             return not isinstance(error, BookieHandleNotAvailableError)

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any, Protocol, cast
 
 from bkctl.client.transport.append_queue import AppendQueue, settle_appends
 from bkctl.client.transport.capabilities import Capabilities, Release, Request
-from bkctl.client.transport.connection import BookieConnection, M
+from bkctl.client.transport.connection import BookieConnection, WireProtocol
 from bkctl.client.transport.handshake import NO_CREDENTIALS, Credentials
 from bkctl.client.transport.progress import SharedLink
 from bkctl.client.transport.silence import SILENCE_MS_MIN
@@ -376,7 +376,7 @@ class BookieChannel:
             response = await self._read(
                 self._request, Release.LACS, lambda machine: machine.id_state(ledger_id, free=free)
             )
-        except (NoSuchEntryError, NoSuchLedgerError):
+        except NoSuchEntryError, NoSuchLedgerError:
             return IdState.UNUSED
         return cast(IdState, response)
 
@@ -388,7 +388,7 @@ class BookieChannel:
                 Release.LACS,
                 lambda machine: machine.contents(ledger_id, identity, evict=evict),
             )
-        except (NoSuchEntryError, NoSuchLedgerError, DataUnknownError, ReadError):
+        except NoSuchEntryError, NoSuchLedgerError, DataUnknownError, ReadError:
             return Contents.UNKNOWN  # the bookie has tried to read its last entry instead
         except BookieHandleNotAvailableError:
             if not self._capabilities.too_old_for(Release.LACS):
@@ -493,7 +493,7 @@ class BookieChannel:
             "recover" if self._replication and permission == "write" else permission
         )
 
-    def _new_connection(self, machine: M) -> BookieConnection[M]:
+    def _new_connection[M: WireProtocol](self, machine: M) -> BookieConnection[M]:
         if self._closed:
             raise ClientClosedError(f"bookie {self.bookie_id}: the client is closed")
         return BookieConnection(

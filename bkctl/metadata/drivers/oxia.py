@@ -45,7 +45,6 @@ from bkctl.metadata.api import (
     Watcher,
 )
 from bkctl.metadata.drivers.oxia_session import OxiaSession, owner_of
-from bkctl.metadata.drivers.oxia_watches import Record
 from bkctl.metadata.drivers.oxia_write_stream import Write, WriteKind
 from bkctl.metadata.drivers.validation import ancestors, check_path, check_write, parent_and_name
 
@@ -158,7 +157,7 @@ class OxiaTree(OxiaSession):
     def unwatch(self, watcher: Watcher) -> None:
         self._notifications.unwatch(watcher)
 
-    async def _watched(
+    async def _watched[Record: Message | None](
         self, path: str, watcher: Watcher | None, read: Callable[[], Awaitable[Record]]
     ) -> Record:
         check_path(path)

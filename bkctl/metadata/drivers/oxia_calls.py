@@ -117,15 +117,13 @@ class OxiaCalls:
         finally:
             del self._in_flight[call]
 
-    def stream(
-        self, shard: Shard, method: str, request: bytes, response: Schema
-    ) -> AsyncGenerator[Message, None]:
+    def stream(self, shard: Shard, method: str, request: bytes, response: Schema) -> AsyncGenerator[Message]:
         """Yield a leader's responses to a request. The iteration ends normally only if they are complete."""
         return self._responses(shard.leader, method, request, response, shard)
 
     async def _responses(
         self, address: str, method: str, request: bytes, response: Schema, shard: Shard | None = None
-    ) -> AsyncGenerator[Message, None]:
+    ) -> AsyncGenerator[Message]:
         send = (await self._channel(address)).unary_stream(f"/{self._service}/{method}")
         call = send(request, metadata=self._headers())
         if shard is not None:

@@ -34,7 +34,7 @@ _COORDINATOR_START_S = 2.0  # a first connection waits this long for assignments
 _FORMER_LEADER_S = 1.0  # the time for a response from a leader whose successor has committed a write
 _REMOVED_AFTER_S = 3600.0  # a server that fails for this long has probably left the cluster
 
-_Updates = AsyncGenerator[ShardMap, None]
+_Updates = AsyncGenerator[ShardMap]
 
 log = logging.getLogger(__name__)
 
@@ -220,7 +220,7 @@ class OxiaConnection(OxiaCalls):
         try:
             async with running_time.timeout(timeout_s):
                 await self.probe(shard)
-        except (BkctlError, TimeoutError):
+        except BkctlError, TimeoutError:
             return False
         return True
 

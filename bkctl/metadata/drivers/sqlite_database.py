@@ -191,7 +191,7 @@ class Database:
             with closing(self._connect()) as guard:
                 guard.execute("BEGIN IMMEDIATE")
                 self.connection.execute("PRAGMA wal_checkpoint(PASSIVE)").fetchone()
-        except (OSError, sqlite3.Error):
+        except OSError, sqlite3.Error:
             pass  # the data is still in the log, and the next write tries again
 
     def _begin_write(self) -> None:

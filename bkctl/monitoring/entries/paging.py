@@ -131,7 +131,7 @@ class PageBuilder:
 
 async def _entries(
     reader: LedgerReader, first: int, last: int
-) -> AsyncGenerator[list[Entry] | tuple[int, BookKeeperError], None]:
+) -> AsyncGenerator[list[Entry] | tuple[int, BookKeeperError]]:
     """Yield a range in batches, and the id and the error of each entry that cannot be read."""
     single_until = first
     while first <= last:

@@ -101,7 +101,7 @@ class ClusterSource(Protocol):
 
     def scan_ledgers(
         self, stray: Callable[[str], None], first: int, *, newest_first: bool
-    ) -> "AsyncGenerator[list[LedgerResult], None]":
+    ) -> "AsyncGenerator[list[LedgerResult]]":
         """Yield the metadata of the ledgers from `first` on, as `LedgerManager.scan` does."""
 
     async def estimate_ledgers(self) -> int:

@@ -104,7 +104,7 @@ class HttpStatistics:
         read_s = self._clock()  # taken now, because the next request may be slow
         try:
             details = parse_gc_details(await http_get(endpoint, "/api/v1/bookie/gc_details"))
-        except (BookieHandleNotAvailableError, UnauthorizedAccessError, CorruptDataError):
+        except BookieHandleNotAvailableError, UnauthorizedAccessError, CorruptDataError:
             details = {}  # the bookie serves metrics but not the admin API
         if no_metrics is not None and not details:
             raise no_metrics

@@ -280,7 +280,7 @@ class LiveSource:
 
     def scan_ledgers(
         self, stray: Callable[[str], None], first: int, *, newest_first: bool
-    ) -> AsyncGenerator[list[LedgerResult], None]:
+    ) -> AsyncGenerator[list[LedgerResult]]:
         return self._store.ledgers.scan(stray, first=first, newest_first=newest_first)
 
     async def estimate_ledgers(self) -> int:

@@ -121,7 +121,7 @@ def _state(ledger: FoundLedger, master_key: bytes | None) -> LedgerData:
     try:
         old = index_file_ledger(ledger.old, ledger.ledger_id)
         master_key, explicit_lac = master_key or old.master_key, old.explicit_lac
-    except (FileNotFoundError, CorruptDataError):
+    except FileNotFoundError, CorruptDataError:
         pass
     if master_key is None:
         raise BadInputError(
@@ -135,7 +135,7 @@ def _check_complete(ledger: FoundLedger) -> None:
     """Raise CorruptDataError if the old file has an entry that is in no log. Also raises OSError."""
     try:
         index_file_ledger(ledger.old, ledger.ledger_id)
-    except (FileNotFoundError, CorruptDataError):
+    except FileNotFoundError, CorruptDataError:
         return
     logged = np.unique(np.array(ledger.entry_ids, np.int64))
     for entry_ids, _ in idx_locations(ledger.old):

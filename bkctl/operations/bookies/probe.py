@@ -197,7 +197,7 @@ async def require_response(channel: "BookieChannel") -> None:
     """
     try:
         await channel.read_entry(_UNUSED_LEDGER_ID, 0)
-    except (BookieHandleNotAvailableError, RequestTimeoutError):
+    except BookieHandleNotAvailableError, RequestTimeoutError:
         raise
     except BookKeeperError:  # usually "no such ledger"
         return

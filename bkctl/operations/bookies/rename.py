@@ -279,7 +279,7 @@ async def _rename_in_ledger(store: MetadataStore, ledger_id: LedgerId, old: Book
             return last is None or old not in last.ensemble
         except MetadataVersionError:
             continue
-        except (NoSuchLedgerOnMetadataServerError, MetadataSerializationError):
+        except NoSuchLedgerOnMetadataServerError, MetadataSerializationError:
             return True  # it was deleted, or no client can read it
 
 

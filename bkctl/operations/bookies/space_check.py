@@ -154,7 +154,7 @@ async def _count_missing(
         return sum(gap.entries for gap in gaps_of(stored, stripe, stripe.entry_count).gaps)
     except NEGATIVE:
         return stripe.entry_count
-    except (BkctlError, TimeoutError):  # Apache BookKeeper's DbLedgerStorage provides no list
+    except BkctlError, TimeoutError:  # Apache BookKeeper's DbLedgerStorage provides no list
         return await _count_missing_by_reads(client, target, ledger_id, stripe)
 
 

@@ -459,7 +459,7 @@ async def _scan_ledgers(
         parts = _relevant_to(scans, group)
         relevant = sorted({ledger_id for part in parts for ledger_id, _ in part})
         markers = dict(await store.underreplication.read_markers(relevant)) if any_marked else {}
-        work = starmap(partial(_examine, store, markers), zip(scans, parts, strict=True))
+        work = map(partial(_examine, store, markers), scans, parts, strict=True)
         return len(group), [*await together(*work)]
 
     with report_step(progress, "ledgers", None) as update:

@@ -200,7 +200,7 @@ def _end_marker(ledger_count: int) -> bytes:
 def _check_head(name: str, data: bytes) -> None:
     try:
         found = parse_json(data)["format"] if name == _HEAD and len(data) <= _HEAD_BYTES_MAX else None
-    except (ValueError, KeyError, TypeError):
+    except ValueError, KeyError, TypeError:
         found = None
     if found != _FORMAT:
         raise CorruptDataError("not a ledger archive, or in a format that this version cannot read")

@@ -181,7 +181,7 @@ class _Source:
                 self._preloaded = [batch async for batch in self._payloads()]
         return self
 
-    async def _payloads(self) -> AsyncGenerator[list[bytes], None]:
+    async def _payloads(self) -> AsyncGenerator[list[bytes]]:
         if self._preloaded is not None:
             while self._preloaded:
                 yield self._preloaded.pop(0)
@@ -217,7 +217,7 @@ class _Source:
             raise CorruptDataError(f"ledger {ledger_id} ends before entry {last}")
 
 
-async def _regrouped(batches: AsyncGenerator[list[bytes], None]) -> AsyncGenerator[list[bytes], None]:
+async def _regrouped(batches: AsyncGenerator[list[bytes]]) -> AsyncGenerator[list[bytes]]:
     """Yield the payloads for each member of the archive. The entry that reaches a limit ends a member."""
     payloads: list[bytes] = []
     size = 0

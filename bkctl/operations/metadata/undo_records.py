@@ -91,7 +91,7 @@ def list_undo_records() -> list[UndoRecord]:
     for name, by_number in parts.items():
         try:
             found.append(_read_record(name, tuple(by_number[number] for number in sorted(by_number))))
-        except (OSError, ValueError):
+        except OSError, ValueError:
             continue
     return found
 
@@ -185,7 +185,7 @@ def _read_record(name: str, parts: tuple[Path, ...]) -> UndoRecord:
     )
 
 
-def read_changes(run: UndoRecord) -> Generator[RecordedChange, None, None]:
+def read_changes(run: UndoRecord) -> Generator[RecordedChange]:
     """Yield the changes in the order in which they were made.
 
     A torn last line is ignored, because its node was not changed. Raises CorruptDataError for any other line
@@ -230,7 +230,7 @@ def recent_changes(metadata_uri: str, instance_id: str | None, age_s: float) -> 
             young = tuple(path for path in run.parts if path.stat().st_mtime >= oldest_s)
             if run.belongs_to(metadata_uri, instance_id):
                 yield from ((change.path, change.data) for change in read_changes(replace(run, parts=young)))
-        except (OSError, CorruptDataError):
+        except OSError, CorruptDataError:
             continue
 
 

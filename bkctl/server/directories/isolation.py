@@ -98,7 +98,7 @@ class FailureIsolation:
             epoch = directories.record.epoch
             try:
                 return await checkpoint()
-            except (OSError, CorruptDataError):
+            except OSError, CorruptDataError:
                 await self.isolate_failures()
                 if not directories.has_several or (retried and directories.record.epoch == epoch):
                     raise

@@ -220,7 +220,7 @@ class DirectoryManager:
                 before_record=partial(self._copy_history_and_label, slot),
                 after_record=partial(slot.start, self._remove_unchecked, slot),
             )
-        except (BkctlError, OSError):
+        except BkctlError, OSError:
             if directory is not None:
                 await run_in(thread, storage.close_directory, directory, on_cancel=Cancel.ABANDON)
             await run_in(thread, slot.unlock_disks, on_cancel=Cancel.ABANDON)

@@ -76,7 +76,7 @@ class ReplicaMarkers:
             self._watched.discard(ledger_id)
             try:
                 metadata = (await self._store.ledgers.read(ledger_id)).value
-            except (NoSuchLedgerOnMetadataServerError, MetadataSerializationError):
+            except NoSuchLedgerOnMetadataServerError, MetadataSerializationError:
                 continue
             if self._lacks_replicas(ledger_id, metadata):
                 await self._mark(ledger_id)

@@ -247,7 +247,7 @@ async def _needs_replica(ledger_id: LedgerId, guard: StoreGuard) -> bool:
         metadata = (await guard.store.ledgers.read(ledger_id)).value
     except NoSuchLedgerOnMetadataServerError:
         return guard.history.record is None or bool(guard.history.record.restore_ids)
-    except (CorruptDataError, MetadataSerializationError):
+    except CorruptDataError, MetadataSerializationError:
         return True
     return (
         marker is not None

@@ -233,7 +233,7 @@ def _predates_record(fs: Fs, path: str, record: DirectoryRecord, number: int) ->
         return False
     try:
         own = read_copy(fs, Path(path, "current"))
-    except (OSError, CorruptDataError):
+    except OSError, CorruptDataError:
         return True
     return own is None or own.joined(number) < record.joined(number)
 

@@ -526,7 +526,9 @@ class GarbageCollector:
             grace_s=self.policy.grace_s,
             is_requested=self._request.locked(),
             next_run_s=self._next_collection_s(),
-            disks=disk_uses(self._reports, self._disks, [*map(self._space_of, workers, self._paths)]),
+            disks=disk_uses(
+                self._reports, self._disks, [*map(self._space_of, workers, self._paths, strict=False)]
+            ),
         )
 
     @property

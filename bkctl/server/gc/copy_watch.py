@@ -56,6 +56,6 @@ class CopyWatch:
         """Return whether all ensembles name this bookie, as after a kill just before a record's removal."""
         try:
             metadata = (await self._store.ledgers.read(ledger_id)).value
-        except (NoSuchLedgerOnMetadataServerError, MetadataSerializationError):
+        except NoSuchLedgerOnMetadataServerError, MetadataSerializationError:
             return False
         return all(self._bookie_id in segment.ensemble for segment in metadata.segments)

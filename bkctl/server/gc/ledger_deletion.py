@@ -133,7 +133,7 @@ class LedgerDeletion:
         async with self._deleting:
             try:
                 await self._durably(delete, "ledger")
-            except (BkctlError, OSError):
+            except BkctlError, OSError:
                 self._is_listing_valid = False
                 raise
             self._is_listing_valid = True
@@ -142,7 +142,7 @@ class LedgerDeletion:
         try:
             if count := await delete():
                 log.info("deleted %s", count_of(count, noun))
-        except (BkctlError, OSError):
+        except BkctlError, OSError:
             await self._checkpoint()
             raise
         await self._checkpoint()
@@ -215,7 +215,7 @@ class LedgerDeletion:
             if not due.size or await self._garbage.read_pause():
                 return 0
             return await self._hand_off(await self._garbage.find_moved(due, starts_periods=True), grace_s)
-        except (BkctlError, OSError):
+        except BkctlError, OSError:
             self._unverified = np.setdiff1d(self._unverified, due, assume_unique=True)
             raise
 

@@ -206,7 +206,7 @@ class GarbageLedgerFinder:
 
     async def deleted(
         self, garbage: NDArray[np.int64], local: NDArray[np.int64], grace_s: float | None
-    ) -> AsyncGenerator[list[LedgerId], None]:
+    ) -> AsyncGenerator[list[LedgerId]]:
         """Record the deletion of ledgers from `find_missing`, and yield in groups those that pass the check.
 
         The caller deletes those that are still pending deletion. Groups yielded before an error are still
@@ -330,7 +330,7 @@ class GarbageLedgerFinder:
 
     async def over_replicated(
         self, moved: Mapping[LedgerId, int], grace_s: float | None
-    ) -> AsyncGenerator[LedgerId, None]:
+    ) -> AsyncGenerator[LedgerId]:
         """Yield the ledgers from `find_moved` that other bookies have been verified to hold instead.
 
         Delete each one that is still pending hand-off, before asking for the next one: until then it is
@@ -360,7 +360,7 @@ class GarbageLedgerFinder:
         check: ReplicaCheck,
         obstacles: dict[LedgerId, str],
         grace_s: float | None,
-    ) -> AsyncGenerator[LedgerId, None]:
+    ) -> AsyncGenerator[LedgerId]:
         """Lock, verify and record `ledger_ids`, and yield those that may be deleted."""
         await self.release_locks()
         self._removals.set_pending(Removal.HAND_OFF_PENDING, ledger_ids)

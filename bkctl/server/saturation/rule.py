@@ -69,7 +69,7 @@ class Totals(NamedTuple):
     throttled_s: float = 0.0
 
     def since(self, earlier: "Totals") -> "Totals":
-        return Totals(*map(sub, self, earlier))
+        return Totals(*map(sub, self, earlier, strict=True))
 
     def per_second(self, amount: float) -> float:
         return amount / self.elapsed_s if self.elapsed_s else 0.0

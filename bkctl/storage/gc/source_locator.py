@@ -24,7 +24,7 @@ def find_superseded(storage: DirectoryStorage, log_id: int, records: Records) ->
     """Return each ledger's bytes among the records that a readable index locates elsewhere."""
     try:
         locations = SourceLocator(storage).locate(records)
-    except (OSError, CorruptDataError):  # which is no fault of the log
+    except OSError, CorruptDataError:  # which is no fault of the log
         return {}
     return records.select((locations != NOT_INDEXED) & ~records.are_at(log_id, locations)).ledger_bytes()
 

@@ -36,7 +36,7 @@ def check_synced(index: Path, sequence: int, locate: Locate = nullcontext) -> No
     try:
         with locate(index / _NAME) as located:
             noted = int(located.read_bytes())
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return  # a new index, an index from Apache BookKeeper, or a file truncated by a crash
     if sequence < noted:
         raise BookieStartError(

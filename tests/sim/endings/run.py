@@ -162,7 +162,7 @@ class _Run:
             async with AsyncExitStack() as exits:
                 await exits.enter_async_context(self._handle)
                 await self._use(exits)
-        except (BkctlError, _ApplicationError):
+        except BkctlError, _ApplicationError:
             if not self._result.interrupted and self._world.lost is None:
                 raise
         finally:

@@ -45,7 +45,7 @@ def choose(
 ) -> tuple[BookieId, ...] | None:
     try:
         return choose_ensemble(policy, view, quorums)
-    except (NotEnoughBookiesError, IncorrectParameterError):
+    except NotEnoughBookiesError, IncorrectParameterError:
         return None
 
 

@@ -41,7 +41,7 @@ def test_parts_do_not_grow_at_the_same_moment() -> None:
     for first in range(0, 100_000, 100):
         before = list(map(sys.getsizeof, split.parts))
         split.update(dict.fromkeys(range(first, first + 100)))
-        assert sum(map(operator.ne, before, map(sys.getsizeof, split.parts))) <= 3
+        assert sum(map(operator.ne, before, map(sys.getsizeof, split.parts), strict=False)) <= 3
 
 
 def test_other_threads_get_turns_while_it_is_freed() -> None:

@@ -75,6 +75,6 @@ def test_no_mutation_of_another_bookies_proof_is_accepted():
             stream[rng.randrange(len(stream))] = rng.randrange(256)
         try:
             passed = feed(bytes(stream) + READ, required=True, size=rng.choice([3, 1000]))
-        except (BookieHandleNotAvailableError, CorruptDataError):
+        except BookieHandleNotAvailableError, CorruptDataError:
             continue
         assert passed == b""

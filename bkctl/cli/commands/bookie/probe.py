@@ -162,7 +162,7 @@ def _route() -> Context:
     options = global_options()
     try:
         return options.target or resolve_context(options)
-    except (BkctlError, OSError):
+    except BkctlError, OSError:
         if options.context:
             raise
         return context_at("").with_proxy(options.proxy_url)

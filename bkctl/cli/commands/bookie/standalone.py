@@ -89,7 +89,7 @@ def _explain_joining(context: Context) -> None:
             f"start a stopped bookie: {Command('cluster bookie start BOOKIE')}; to add one: "
             f"{Command('cluster bookie add')}"
         ) from None
-    except (BkctlError, OSError):  # it is not a local cluster
+    except BkctlError, OSError:  # it is not a local cluster
         pass
     note(f"joining the cluster of {cluster} with the default settings; {alone}")
 

@@ -145,7 +145,7 @@ def rolling_restart(
                 progress=progress,
             ),
         )
-    except (KeyboardInterrupt, TimeoutError, typer.Exit):
+    except KeyboardInterrupt, TimeoutError, typer.Exit:
         _show(result)
         raise
     _show(result)

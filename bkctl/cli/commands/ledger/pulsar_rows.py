@@ -53,7 +53,7 @@ class PulsarSink(RowSink):
         self._over_limit: str | None = None  # describes the first entry that exceeded a decoding limit
 
     def write(self, items: Sequence[int], payloads: list[bytes]) -> None:
-        self._rows.write(chain.from_iterable(map(self._of, items, payloads)))
+        self._rows.write(chain.from_iterable(map(self._of, items, payloads, strict=True)))
 
     def end(self) -> None:
         """Finish the output. Raises RefusedError if it lacks the messages of an entry because of a limit."""

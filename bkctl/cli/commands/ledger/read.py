@@ -263,10 +263,10 @@ async def _print_with_unconfirmed(
             while not sink.full and (found := await anext(reads, None)):
                 sink.write([next_id], [found[0].payload])
                 next_id += 1
-    except (NoSuchEntryError, NoSuchLedgerError):  # a bookie knows a ledger only after its first add
+    except NoSuchEntryError, NoSuchLedgerError:  # a bookie knows a ledger only after its first add
         if wanted.last is not None:
             raise
-    except (DataUnknownError, BookieHandleNotAvailableError):
+    except DataUnknownError, BookieHandleNotAvailableError:
         if wanted.last is not None or end_known or next_id == wanted.first:
             raise
         note(

@@ -160,7 +160,7 @@ def _sample(text: str | None, seed: int) -> "EntrySample | None":
             return EntrySample(ratio=ratio, seed=seed)
         if text.isascii() and text.isdigit() and 0 < int(text) < 2**63:
             return EntrySample(count=int(text), seed=seed)
-    except (BadInputError, ValueError):
+    except BadInputError, ValueError:
         pass
     raise BadInputError(f"cannot use the sample '{text}'; write a number of entries, or 2%")
 

@@ -51,7 +51,7 @@ class Subscription:
             async with supervised(self._commit_periodically):
                 yield
             await self._commit()
-        except (BrokenPipeError, NotFoundError):
+        except BrokenPipeError, NotFoundError:
             # The pipe's reader may have discarded what it read, and a new stream may have the same name.
             raise
         except BaseException:

@@ -40,7 +40,7 @@ class CursorPositions:
                 async with self._reads:
                     if found := await newest_positions(self._client, cursor.ledger_id, report):
                         return found[-1]
-            except (NoSuchLedgerError, NoSuchLedgerOnMetadataServerError):
+            except NoSuchLedgerError, NoSuchLedgerOnMetadataServerError:
                 return CorruptDataError(f"its ledger {cursor.ledger_id} is gone")
             except BkctlError as error:
                 return error

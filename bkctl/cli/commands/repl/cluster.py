@@ -73,7 +73,7 @@ class ShellCluster:
         uri, name = command.value_of("--metadata-uri"), command.value_of("--context")
         try:
             selected = select_context(uri, name, Path(conf) if conf else None, self.selection)
-        except (BkctlError, OSError):  # the command itself reports that
+        except BkctlError, OSError:  # the command itself reports that
             return False
         own_id = "" if self.context is None else self.context.pin.instance_id
         instance_ids = {own_id, selected.pin.instance_id} - {""}
@@ -143,5 +143,5 @@ def stored_contexts() -> Contexts:
     """Return the contexts, or none if their file is unreadable, which the command itself reports."""
     try:
         return read_contexts()
-    except (BkctlError, OSError):
+    except BkctlError, OSError:
         return Contexts()

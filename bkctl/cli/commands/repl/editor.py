@@ -54,7 +54,7 @@ _STYLE = Style.from_dict(
 )
 
 
-def entered_texts(session: Session) -> Generator[str, None, None]:
+def entered_texts(session: Session) -> Generator[str]:
     """Yield each text that the user types or pastes, until Ctrl-D."""
     background = Background(session, lambda: prompt.app.invalidate())
     prompt: PromptSession[str] = PromptSession(

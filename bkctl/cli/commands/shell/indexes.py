@@ -91,7 +91,7 @@ def rebuild_db_ledgers_index() -> None:
     print_lines(["=== Rebuilding DBStorage ledgers index ==="])
     try:
         rebuild.report_next_steps(rebuild.run_ledgers_rebuild(local))
-    except (CorruptDataError, OSError):
+    except CorruptDataError, OSError:
         print_lines(["-- Aborted rebuilding DBStorage ledgers index --"])
         raise
     if global_options().verbose:
@@ -121,7 +121,7 @@ def check_db_ledgers_index() -> None:
                     raise data
                 if global_options().verbose:
                     print_lines([f"Scanned: {count}, {_ledger_text(ledger_id, data)}"])
-    except (CorruptDataError, OSError):
+    except CorruptDataError, OSError:
         print_lines(["-- Aborted checking DBStorage ledgers index --"])
         raise
     print_lines(["-- Done checking DBStorage ledgers index --"])

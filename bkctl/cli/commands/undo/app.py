@@ -144,7 +144,7 @@ async def _instance_id(uri: str) -> str | None:
         try:
             await tree.open()
             return await read_instance_id(tree, service_uri.parse(uri).root)
-        except (NoClusterError, CorruptDataError):
+        except NoClusterError, CorruptDataError:
             return None
 
 
