@@ -2,6 +2,7 @@
 
 import os
 import platform
+import re
 import shutil
 import subprocess
 import sys
@@ -11,7 +12,6 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from tests.support import cgroups, memory_limit
-from tests.support.jdk import jdk_of_at_least
 from tests.support.ssh import find_sshd
 from tests.upgrade import PREVIOUS_RELEASE
 
@@ -44,15 +44,12 @@ def _succeeds(*command: str) -> Callable[[], object]:
     return lambda: shutil.which(command[0]) and subprocess.run(command, capture_output=True).returncode == 0
 
 
-def _jdk(feature: int, *packages: str) -> Prerequisite:
-    def is_present() -> bool:
-        try:
-            jdk_of_at_least(feature)
-        except AssertionError:
-            return False
-        return True
-
-    return Prerequisite(f"a JDK {feature} or newer", is_present, debian=packages)
+def _has_recent_maven() -> bool:
+    if not shutil.which("mvn"):
+        return False
+    version = subprocess.run(["mvn", "--quiet", "--version"], capture_output=True, text=True).stdout
+    found = re.search(r"(\d+)\.(\d+)", version)
+    return found is not None and (int(found[1]), int(found[2])) >= (3, 10)
 
 
 def _can_limit_memory() -> bool:
@@ -69,7 +66,9 @@ _ENSUREPIP = Prerequisite("ensurepip", _succeeds(sys.executable, "-c", "import e
 _SCHEMAS = ".cache/kubernetes-validate"
 
 _COMPILER = [
-    _program("cc", "gcc", "libc6-dev"),
+    Prerequisite(
+        "a compiler for C23", _succeeds("cc", "-std=c23", "-E", "-xc", os.devnull), ("gcc", "libc6-dev")
+    ),
     _file("Python's headers", f"{sysconfig.get_path('include')}/Python.h", "python3-dev"),
 ]
 _ZOOKEEPER = [
@@ -106,11 +105,15 @@ _SSH = [
     _program("ssh", "openssh-client"),
     Prerequisite("sshd", find_sshd, unpacked="openssh-server"),
 ]
-_MAVEN = [_jdk(17, "default-jdk-headless"), _program("mvn", "maven")]
+_MAVEN = [
+    Prerequisite(
+        "a JDK 25 or newer", _succeeds("javac", "--release", "25", "-version"), ("openjdk-25-jdk-headless",)
+    ),
+    Prerequisite("Maven 3.10 or newer", _has_recent_maven, ("maven",)),
+]
 _SYSTEM = [*_COMPILER, *_ZOOKEEPER, *_SHELLS, *_SSH, *map(_program, ("git", "openssl", "tmux"))]
 _LONG = [*_SYSTEM, *_VALIDATORS, _program("chromium")]
 _INTEROP = [*_MAVEN, *_KERBEROS, _IP, _program("openssl")]
-_PULSAR_5 = [*_MAVEN, _jdk(21)]
 
 NEEDS: dict[str, list[Prerequisite]] = {
     "lint": _COMPILER,
@@ -131,15 +134,15 @@ NEEDS: dict[str, list[Prerequisite]] = {
     "interop": _INTEROP,
     "upstream-tests": [*_INTEROP, _NAMESPACES],
     "availability": _MAVEN,
-    "pulsar": _PULSAR_5,
+    "pulsar": _MAVEN,
     "pulsar-constrained": [
         *_MAVEN,
         *_COMPILER,
         Prerequisite(f"a writable memory cgroup ({cgroups.VARIABLE}=PATH)", _can_limit_memory),
     ],
-    "pulsar-migration": _PULSAR_5,
+    "pulsar-migration": _MAVEN,
     "oxia-test": [
-        *_PULSAR_5,
+        *_MAVEN,
         Prerequisite("an oxia executable (OXIA=PATH)", _succeeds(os.environ.get("OXIA", ""), "--help")),
     ],
     "torture": [

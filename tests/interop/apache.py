@@ -27,7 +27,6 @@ from bkctl.metadata.store import MetadataStore
 from bkctl.types import BookieId
 from tests.support.bookie_process import numbered
 from tests.support.child_site.local_network import installer_environment
-from tests.support.jdk import jdk_of_at_least
 from tests.support.polling import eventually
 from tests.support.ports import free_port
 
@@ -42,8 +41,9 @@ DB_STORAGE = "org.apache.bookkeeper.bookie.storage.ldb.DbLedgerStorage"
 SORTED_STORAGE = "org.apache.bookkeeper.bookie.SortedLedgerStorage"
 INTERLEAVED_STORAGE = "org.apache.bookkeeper.bookie.InterleavedLedgerStorage"
 _PULSAR = _HERE.parent / "pulsar"
-# The Pulsar releases whose brokers can be run, each with its POM and the Java version that it needs.
-BROKERS = {"4.2": ("pom.xml", 17), "5.0": ("pom-5.0.xml", 21)}
+# The Pulsar releases whose brokers can be run, each with its POM.
+BROKERS = {"4.2": "pom.xml", "5.0": "pom-5.0.xml"}
+_JAVAC = ("javac", "-J-XX:TieredStopAtLevel=1", "--release", "25", "-proc:none")
 _PULSAR_DRIVERS = tuple(
     f"-Dbookkeeper.metadata.{side.lower()}.drivers=org.apache.pulsar.metadata.bookkeeper.PulsarMetadata{side}Driver"
     for side in ("Bookie", "Client")
@@ -61,21 +61,20 @@ _OPENED = tuple(
 
 @dataclass(frozen=True, slots=True)
 class Apache:
-    """One release: its version, its class path with the compiled drivers, its JVM options and its JVM."""
+    """One release: its version, its class path with the compiled drivers, and its JVM options."""
 
     version: str
     class_path: str
     options: tuple[str, ...] = ()
-    jvm: str = "java"
 
     def java_version(self) -> str:
-        told = subprocess.run([self.jvm, "-version"], capture_output=True, text=True, timeout=60, check=True)
+        told = subprocess.run(["java", "-version"], capture_output=True, text=True, timeout=60, check=True)
         return told.stderr.split('"')[1]
 
     def java(self, *arguments: str, heap_mib: int = 128) -> list[str]:
         """Return the command line of a JVM that starts quickly and uses little memory."""
         return [
-            self.jvm, f"-Xmx{heap_mib}m", "-XX:MaxDirectMemorySize=512m", "-XX:+UseSerialGC",
+            "java", f"-Xmx{heap_mib}m", "-XX:MaxDirectMemorySize=512m", "-XX:+UseSerialGC",
             "-XX:TieredStopAtLevel=1", "-Xshare:auto", "-Dorg.apache.logging.log4j.level=WARN",
             "-Dio.netty.tryReflectionSetAccessible=true", *self.options, "-cp", self.class_path, *arguments,
         ]  # fmt: skip
@@ -109,14 +108,11 @@ def resolve_streams() -> Apache:
 
 def resolve_broker(release: str = "4.2") -> Apache:
     """Return the broker and client of one of BROKERS, with their BookKeeper. Raises like `resolve`."""
-    pom, java = BROKERS[release]
-    tools = jdk_of_at_least(java) / "bin"
     sources = sorted([*_PULSAR.glob("java/*.java"), *_PULSAR.glob(f"java-{release}/*.java")])
     log = f"-Dlog4j2.configurationFile={_PULSAR / 'log4j2.properties'}"
-    javac = (str(tools / "javac"), "--release", str(java), "-proc:none")
-    home = _installed("pulsar-broker", _PULSAR / pom, sources=sources, javac=javac)
+    home = _installed("pulsar-broker", _PULSAR / BROKERS[release], sources=sources)
     options = (*_PULSAR_DRIVERS, *_OPENED, log)
-    return Apache(_version(home), f"{home / 'classes'}:{home / 'lib'}/*", options, str(tools / "java"))
+    return Apache(_version(home), f"{home / 'classes'}:{home / 'lib'}/*", options)
 
 
 def resolve_test_suite() -> tuple[str, Path]:
@@ -133,8 +129,7 @@ def with_classes(release: Apache, name: str, sources: Sequence[Path]) -> Apache:
     with cache_lock():
         if not classes.exists():
             made = Path(f"{classes}.{os.getpid()}")
-            javac = (str(Path(release.jvm).with_name("javac")), "-J-XX:TieredStopAtLevel=1", "-proc:none")
-            _run(*javac, "-d", str(made), "-cp", release.class_path, *map(str, sources))
+            _run(*_JAVAC, "-d", str(made), "-cp", release.class_path, *map(str, sources))
             made.rename(classes)
     return replace(release, class_path=f"{classes}:{release.class_path}")
 
@@ -144,16 +139,10 @@ def _version(home: Path) -> str:
     return server.stem.removeprefix("bookkeeper-server-")
 
 
-def _installed(
-    name: str,
-    pom: Path,
-    options: Sequence[str] = (),
-    sources: Sequence[Path] = (),
-    javac: Sequence[str] = ("javac",),
-) -> Path:
+def _installed(name: str, pom: Path, options: Sequence[str] = (), sources: Sequence[Path] = ()) -> Path:
     """Return a directory with the jars of `pom` in `lib`, and the compiled `sources` in `classes`."""
     missing = [tool for tool in ("java", "javac", "mvn") if shutil.which(tool) is None]
-    assert not missing, f"missing: {', '.join(missing)}; install a JDK (17 or newer) and Maven"
+    assert not missing, f"missing: {', '.join(missing)}; install a JDK (25 or newer) and Maven"
     wanted = hashlib.sha256(b"".join(path.read_bytes() for path in (pom, *sources))).hexdigest()
     home = _CACHE / f"{name}-{wanted[:16]}"
     with cache_lock():
@@ -161,7 +150,7 @@ def _installed(
             made = Path(f"{home}.{os.getpid()}")
             _download(pom, made / "lib", options)
             if sources:
-                _run(*javac, "-d", str(made / "classes"), "-cp", str(made / "lib" / "*"), *map(str, sources))
+                _run(*_JAVAC, "-d", str(made / "classes"), "-cp", str(made / "lib" / "*"), *map(str, sources))
             made.rename(home)
     return home
 

@@ -1,5 +1,5 @@
 <?xml version="1.0" encoding="UTF-8"?>
-<!-- As pom.xml, for Pulsar 5.0, which needs Java 21. -->
+<!-- As pom.xml, for Pulsar 5.0. -->
 <project xmlns="http://maven.apache.org/POM/4.0.0">
   <modelVersion>4.0.0</modelVersion>
   <groupId>bkctl</groupId>
@@ -33,7 +33,7 @@
       <plugin>
         <groupId>org.apache.maven.plugins</groupId>
         <artifactId>maven-dependency-plugin</artifactId>
-        <version>3.8.1</version>
+        <version>3.11.0</version>
         <configuration>
           <excludeClassifiers>linux-aarch_64,osx-aarch_64,osx-x86_64,windows-x86_64</excludeClassifiers>
         </configuration>

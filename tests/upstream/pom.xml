@@ -89,7 +89,7 @@
       <plugin>
         <groupId>org.apache.maven.plugins</groupId>
         <artifactId>maven-dependency-plugin</artifactId>
-        <version>3.8.1</version>
+        <version>3.11.0</version>
         <configuration>
           <excludeClassifiers>linux-aarch_64,osx-aarch_64,osx-x86_64,windows-x86_64</excludeClassifiers>
         </configuration>

@@ -132,7 +132,7 @@ pulsar-constrained: needs-pulsar-constrained native ## run Pulsar on bookies wit
 pulsar-migration: needs-pulsar-migration ## migrate a loaded Pulsar 5.0 cluster from ZooKeeper to a test double of Oxia, or to a real one: OXIA=PATH
 	OXIA="$(OXIA)" $(BIN)/python -m tests.pulsar.migration
 
-oxia-test: needs-oxia-test native ## test against a real Oxia cluster, also with Pulsar 5.0; needs a JDK 21 and Maven: OXIA=PATH
+oxia-test: needs-oxia-test native ## test against a real Oxia cluster, also with Pulsar 5.0; needs a JDK and Maven: OXIA=PATH
 	OXIA="$(OXIA)" $(BIN)/python -m pytest $(SERIAL) tests/conformance/test_metadata_tree.py -k oxia_server
 	OXIA="$(OXIA)" $(BIN)/python -m pytest $(SERIAL) tests/real_oxia
 	OXIA="$(OXIA)" $(BIN)/python -m pytest $(SERIAL) tests/interop/test_oxia.py
