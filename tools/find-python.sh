@@ -24,7 +24,9 @@ else
     for python in python3 $(seq -f python3.%g "$newest" -1 "$oldest"); do
         print_if_supported "$python" && exit
     done
-    problem="the PATH has none of them"
+    problem="the PATH has none"
 fi
-echo "bkctl needs CPython 3.$oldest to 3.$newest, but $problem; install one, or name it with: make PYTHON=PATH" >&2
+supported=3.$oldest
+[ "$oldest" = "$newest" ] || supported="$supported to 3.$newest"
+echo "bkctl needs CPython $supported, but $problem; install one, or name it with: make PYTHON=PATH" >&2
 exit 1

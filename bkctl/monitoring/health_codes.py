@@ -658,9 +658,9 @@ _ALL = (
         "BOOKIE_NOT_COMPILED",
         Severity.INFO,
         "The bookie runs without bkctl's C extension. It stores the same data, but needs more CPU time for "
-        "each entry. Install the wheel for its platform, or install a C compiler and the Python headers "
-        "(Debian: gcc python3-dev) and reinstall bkctl with pip's --no-cache-dir. Then restart the bookie "
-        "without BKCTL_NATIVE=0.",
+        "each entry. Install the wheel for its platform, or install the Python headers and a C23 "
+        "compiler, such as GCC 14 or newer, and reinstall bkctl with pip's --no-cache-dir. Then restart the "
+        "bookie without BKCTL_NATIVE=0.",
         action="install the wheel for the bookie's platform, and restart it",
     ),
     Explanation(

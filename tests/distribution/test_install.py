@@ -2,11 +2,9 @@
 
 import json
 import os
-import shutil
 import subprocess
 import sys
 from contextlib import ExitStack
-from pathlib import Path
 
 import pytest
 
@@ -15,21 +13,6 @@ from bkctl.runtime.build import build_id
 from tests.distribution.commands import ROOT, run
 from tests.support import client_only
 from tests.support.bookie_process import BookieProcess, bkctl
-
-FIRST_WITHOUT_SIZE_T = (3, 13)  # see bkctl/native/loops.h
-
-
-def installed_pythons():
-    """Return this Python, and one from the other side of 3.13 if the PATH or pyenv has one."""
-    pyenv = Path(os.environ.get("PYENV_ROOT", Path.home() / ".pyenv"))
-    for minor in range(14, 10, -1):
-        for python in (*pyenv.glob(f"versions/3.{minor}.*/bin/python"), shutil.which(f"python3.{minor}")):
-            if python and (minor < 13) != (sys.version_info.minor < 13):
-                return [sys.executable, str(python)]
-    return [sys.executable]
-
-
-PYTHONS = os.environ.get("BKCTL_DIST_PYTHONS", "").split() or installed_pythons()
 
 
 @pytest.fixture(autouse=True)
@@ -58,29 +41,12 @@ def assert_complete():
     run("venv/bin/bkctl", "demo")
 
 
-@pytest.mark.parametrize("python", PYTHONS)
-def test_the_wheel_needs_no_compiler(python, tmp_path, monkeypatch):
-    run(python, "-m", "venv", "venv")
+def test_the_wheel_needs_no_compiler(tmp_path, monkeypatch):
+    run(sys.executable, "-m", "venv", "venv")
     monkeypatch.setenv("PATH", str(tmp_path / "venv/bin"))
     monkeypatch.setenv("CC", "/bin/false")
     install("--no-cache-dir", built(".whl"))
     assert_complete()
-
-
-def test_a_wheel_from_the_newest_python_runs_on_the_oldest():
-    oldest, *_, newest = sorted(PYTHONS * 2, key=version_of)
-    assert version_of(oldest) < FIRST_WITHOUT_SIZE_T <= version_of(newest), (
-        'name a Python before 3.13 and a later one, as in: make dist-test PYTHONS="python3.11 python3.14"'
-    )
-    run(newest, "-m", "venv", "builder")
-    run("builder/bin/pip", "wheel", "--no-deps", "--no-cache-dir", "-w", "wheels", built(".tar.gz"))
-    run(oldest, "-m", "venv", "venv")
-    install(*Path("wheels").glob("*-abi3-*.whl"))
-    assert_complete()
-
-
-def version_of(python):
-    return tuple(map(int, run(python, "-c", "import sys; print(*sys.version_info[:2])").split()))
 
 
 @pytest.mark.parametrize("source", ["sdist", "git"])

@@ -67,6 +67,11 @@ def test_the_supported_versions_are_named_if_python_is_outside_them(oldest: int)
     assert not Path(".venv").exists()
 
 
+def test_a_single_supported_version_is_named_once() -> None:
+    Path("pyproject.toml").write_text(f'requires-python = ">=3.{MINOR + 1},<3.{MINOR + 2}"\n')
+    assert f"needs CPython 3.{MINOR + 1}, but" in make("setup", fails=True)
+
+
 def test_a_versioned_name_is_used_if_python3_is_unsupported(script: Script) -> None:
     Path("bin/python3").rename(f"bin/python3.{MINOR}")
     script("bin/python3", "exit 1")

@@ -15,9 +15,9 @@ dist: needs-dist $(VENV)-dist/.ready ## build the sdist, the manylinux wheel, th
 	$(BIN)/python -m tools.binary.build
 	cd dist && sha256sum bkctl-* > SHA256SUMS
 
-dist-test: needs-dist-test dist ## try the one file, the wheel, the sdist, HEAD and the client alone in clean environments: PYTHONS="python3.11 python3.14"
+dist-test: needs-dist-test dist ## try the one file, the wheel, the sdist, HEAD and the client alone in clean environments
 	unshare --net sh -c 'ip link set lo up && $(BIN)/python -m pytest -v tests/distribution/test_binary.py'
-	BKCTL_DIST_PYTHONS="$(PYTHONS)" $(BIN)/python -m pytest -v tests/distribution/test_install.py
+	$(BIN)/python -m pytest -v tests/distribution/test_install.py
 
 cross: needs-cross ## compile the extension for ARM64 and musl, and test it with qemu-user; needs root on x86-64 Debian
 	$(BIN)/python -m pytest -v -rP tests/distribution/test_cross.py

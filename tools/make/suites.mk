@@ -78,7 +78,7 @@ $(VENV)-lowest/.ready: tools/indirect_pins.py $(READY)
 	BKCTL_NATIVE=0 $(INSTALL) $(@D) --no-deps --no-build-isolation -e .
 	@touch $@
 
-coverage: $(READY) $(TIER_TOOLS) native ## branch coverage of the tests and their subprocesses; fastest on Python 3.14: TIER=default,system TESTS=tests/unit/wire APPEND=1
+coverage: $(READY) $(TIER_TOOLS) native ## branch coverage of the tests and their subprocesses: TIER=default,system TESTS=tests/unit/wire APPEND=1
 	$(BIN)/python -m tools.branch_coverage $(if $(APPEND),--append) $(PYTEST) $(WORKERS) --tier $(TIER) $(TESTS)
 
 coverage-missing: $(READY) ## list the lines and branches that `make coverage` has missed: PACKAGES="storage server/gc"
