@@ -35,6 +35,6 @@ def _derive(cls: griffe.Class, call: griffe.ExprCall) -> griffe.Object:
         case "opening":
             derived.returns = call.arguments[1]
         case "iterating":
-            item = original.returns.slice.elements[0]
+            item = original.returns.slice
             derived.returns = griffe.ExprSubscript(griffe.ExprName("Iterator", cls), item)
     return derived

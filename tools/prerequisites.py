@@ -155,7 +155,7 @@ NEEDS: dict[str, list[Prerequisite]] = {
         _program("losetup", "mount"),
     ],
     "deploy-systemd": [*_BINARY, _ROOT, _IP, _program("mmdebstrap")],
-    "deploy-images": [_ROOT, _IP, _program("mmdebstrap"), _program("buildah")],
+    "deploy-images": [_ROOT, _IP, _program("mmdebstrap"), _program("buildah"), _MICROMAMBA],
     "deploy-k8s": [
         _ROOT,
         _IP,
@@ -176,10 +176,10 @@ NEEDS: dict[str, list[Prerequisite]] = {
     "cross": [
         _ROOT,
         Prerequisite("an x86-64 CPU", lambda: platform.machine() == "x86_64"),
-        _program("aarch64-linux-gnu-gcc", "gcc-aarch64-linux-gnu", "libc6-dev-arm64-cross"),
+        *_COMPILER,
+        _MICROMAMBA,
         _program("musl-gcc", "musl-tools"),
         _program("qemu-aarch64", "qemu-user"),
-        _program("mmdebstrap"),
     ],
     # These targets only install tools.
     "chromium": [_program("chromium")],

@@ -5,10 +5,12 @@ import platform
 import shutil
 import subprocess
 import sys
+import sysconfig
 from pathlib import Path
 
 CHECKOUT = Path(__file__).parents[2]
 CACHE = (CHECKOUT / ".cache").resolve() / "deployment"
+PYTHON = f"python={sysconfig.get_python_version()}"  # conda-forge's package of this Python's version
 
 
 def _cached(name, key, command):
@@ -25,54 +27,44 @@ def _cached(name, key, command):
     return directory
 
 
-def apt_arguments():
-    """Return the last arguments of mmdebstrap, which select this machine's package sources."""
-    patterns = ("sources.list", "sources.list.d/*.list", "sources.list.d/*.sources")
-    sources = [path for pattern in patterns for path in Path("/etc/apt").glob(pattern)]
+def _apt_arguments(release):
+    """Return the last arguments of mmdebstrap, which select this machine's mirror and its proxy."""
+    query = ("apt-get", "indextargets", "--no-release-info", "--format=$(REPO_URI)", f"Release: {release}")
+    mirror, *_ = subprocess.check_output(query, text=True).split()
     options = subprocess.check_output(["apt-config", "dump", "Acquire::http", "Acquire::https"], text=True)
-    return [*(f"--aptopt={line}" for line in options.splitlines()), *sources]
+    return [*(f"--aptopt={line}" for line in options.splitlines()), mirror]
 
 
-def debian_root(name, packages):
-    """Return a minimal root file system of this machine's Debian release, with `packages` installed."""
-    release = platform.freedesktop_os_release()["VERSION_CODENAME"]
+def debian_root(name, packages, release=None):
+    """Return a minimal root file system with `packages`, by default of this machine's Debian release."""
+    own_release = platform.freedesktop_os_release()["VERSION_CODENAME"]
+    release = release or own_release
     return _cached(
         name,
         (release, sorted(packages)),
         lambda directory: [
             *("unshare", "--mount", "mmdebstrap", "--quiet", "--mode=root", "--variant=minbase"),
             *("--dpkgopt=force-unsafe-io", f"--include={','.join(packages)}", release, directory),
-            *apt_arguments(),
+            *_apt_arguments(own_release),
         ],
     )
 
 
 def wheels(lock):
-    """Return directories with the packages of a lock file for Debian's Python, and pip's build tool."""
-    version = subprocess.check_output(["/usr/bin/python3", "--version"], text=True).split()[1]
-    pip = (
-        sys.executable,
-        "-m",
-        "pip",
-        "download",
-        "-q",
-        "--no-cache-dir",
-        "--no-deps",
-        "--python-version",
-        version,
-    )
+    """Return directories with the packages of a lock file for this Python, and pip's build tool."""
+    pip = (sys.executable, "-m", "pip", "download", "-q", "--no-cache-dir", "--no-deps")
     return [
-        _cached("wheels", (version, lock.read_text()), lambda directory: [*pip, "-r", lock, "-d", directory]),
-        _cached("build-wheels", version, lambda directory: [*pip, "wheel", "-d", directory]),
+        _cached("wheels", (PYTHON, lock.read_text()), lambda directory: [*pip, "-r", lock, "-d", directory]),
+        _cached("build-wheels", PYTHON, lambda directory: [*pip, "wheel", "-d", directory]),
     ]
 
 
-def conda_programs(name, packages):
+def conda_programs(name, packages, *options):
     """Return the directory of the programs of conda-forge's `packages`."""
     assert shutil.which("micromamba"), f"install micromamba, which downloads {', '.join(packages)}"
     prefix = _cached(
         name,
-        packages,
+        (packages, options),
         lambda directory: [
             # micromamba lists its environments in the home directory.
             *("env", f"HOME={CACHE}", "micromamba", "create", "--quiet", "--yes", "--prefix", directory),
@@ -81,6 +73,7 @@ def conda_programs(name, packages):
                 for path in Path.home().glob(".*rc")
                 if path.name in (".condarc", ".mambarc")
             ),
+            *options,
             *("--root-prefix", CACHE / "mamba", "--override-channels", "--channel", "conda-forge", *packages),
         ],
     )

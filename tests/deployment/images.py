@@ -1,6 +1,7 @@
 """Builds both generated images with Buildah, and runs a bookie from each, without capabilities.
 
-Debian roots replace the images of Python, so that no container registry is needed. SQLite replaces ZooKeeper.
+Debian roots with conda-forge's Python replace the images of Python, so that no container registry is needed.
+SQLite replaces ZooKeeper.
 """
 
 import json
@@ -11,7 +12,7 @@ from pathlib import Path
 
 import yaml
 
-from tests.deployment.cache import CHECKOUT, debian_root, wheels
+from tests.deployment.cache import CHECKOUT, PYTHON, conda_programs, debian_root, wheels
 from tests.deployment.commands import (
     ADDRESS,
     BKCTL,
@@ -26,8 +27,9 @@ from tests.deployment.commands import (
 
 URI = "sqlite:///metadata/metadata.db"
 
-_SLIM = ("python3-venv", "python-is-python3", "ca-certificates")
-_PATH = "PATH=/usr/local/bin:/usr/local/sbin:/usr/sbin:/usr/bin:/sbin:/bin"
+_RELEASE = "trixie"  # the base of the images of Python
+_SLIM = ("ca-certificates", "libstdc++6")
+_PATH = "PATH=/opt/python/bin:/usr/local/bin:/usr/local/sbin:/usr/sbin:/usr/bin:/sbin:/bin"
 
 
 class Buildah:
@@ -56,10 +58,11 @@ class Buildah:
     def __call__(self, *words):
         return run(*self._program, *words).strip()
 
-    def import_root(self, name, root, locked=None):
+    def import_root(self, name, root, python, locked=None):
         container = self("from", "scratch")
         files = Path(self("mount", container))
         run("cp", "-a", f"{root}/.", files)
+        run("cp", "-a", f"{python}/.", files / "opt/python")
         if locked:
             offer_wheels(files, locked)
         self("config", "--env", _PATH, container)
@@ -98,13 +101,14 @@ def check(directory):
     run(*BKCTL, "generate", "image", "--to", checkout)
     full, slim = re.findall(r"(?m)^FROM (\S+)", (checkout / "Dockerfile").read_text())
     roots = (
-        debian_root("python", [*_SLIM, "gcc", "python3-dev", "libc6-dev"]),
-        debian_root("python-slim", _SLIM),
+        debian_root("python", [*_SLIM, "gcc", "libc6-dev"], _RELEASE),
+        debian_root("python-slim", _SLIM, _RELEASE),
     )
     locked = wheels(CHECKOUT / "requirements.lock")
+    python = conda_programs("conda-python", [PYTHON], "--relocate-prefix=/opt/python").parent
     buildah = Buildah(directory)
-    buildah.import_root(full, roots[0], locked)
-    buildah.import_root(slim, roots[1])
+    buildah.import_root(full, roots[0], python, locked)
+    buildah.import_root(slim, roots[1], python)
     for image, file in (("bkctl", "Dockerfile"), ("bkctl-pulsar", "Dockerfile.pulsar")):
         step(f"building {file}")
         buildah(

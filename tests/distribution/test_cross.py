@@ -1,7 +1,6 @@
-"""Compiles the C extension for ARM64 and musl, and runs it as far as Debian allows. Run by `make cross`."""
+"""Compiles the C extension for ARM64 and musl, and runs it as far as possible. Run by `make cross`."""
 
 import os
-import platform
 import re
 import shutil
 import sys
@@ -10,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.deployment.cache import apt_arguments
+from tests.deployment.cache import PYTHON, conda_programs
 from tests.distribution.commands import ROOT, run
 
 ARM64_TESTS = (
@@ -23,24 +22,21 @@ INCLUDE = sysconfig.get_path("include")
 
 
 @pytest.fixture(scope="module")
-def arm64(tmp_path_factory):
-    """The unpacked files of Debian's Python for ARM64."""
-    root = tmp_path_factory.mktemp("arm64")
-    options = ("--quiet", "--variant=extract", "--arch=arm64", "--include=python3,libpython3-dev,libstdc++6")
-    release = platform.freedesktop_os_release()["VERSION_CODENAME"]
-    run("unshare", "--mount", "mmdebstrap", *options, release, root, *apt_arguments())
-    yield root
-    shutil.rmtree(root)
+def arm64():
+    """The directory of conda-forge's Python for ARM64."""
+    return conda_programs("arm64-python", [PYTHON], "--platform=linux-aarch64", "--no-pyc").parent
 
 
-@pytest.fixture
+@pytest.fixture(scope="module")
 def arm64_cc(arm64):
-    (include,) = arm64.glob("usr/include/python3*")
-    return ["aarch64-linux-gnu-gcc", f"-I{include}", f"-idirafter{arm64}/usr/include"]
+    compiler = conda_programs("arm64-gcc", ["gcc_impl_linux-aarch64>=15"]) / "aarch64-conda-linux-gnu-gcc"
+    (include,) = arm64.glob("include/python3*")
+    return [str(compiler), f"-I{include}"]
 
 
 @pytest.fixture
-def musl_cc(tmp_path):
+def musl_cc(tmp_path, monkeypatch):
+    monkeypatch.setenv("REALGCC", "cc")  # the default is Debian's compiler, which may not know C23
     # Debian's pyconfig.h includes a file from this directory. The rest of /usr/include must stay hidden.
     (tmp_path / "x86_64-linux-gnu").symlink_to("/usr/include/x86_64-linux-gnu")
     return ["musl-gcc", f"-I{INCLUDE}", f"-I{tmp_path}"]
@@ -84,7 +80,7 @@ def test_arm64_selects_the_crc_instruction(arm64_cc, tmp_path):
 
 def test_arm64_passes_the_tests_of_the_loops(arm64, arm64_cc, tmp_path):
     compile_copy(arm64_cc, tmp_path)
-    program = (arm64 / "usr/bin/python3").resolve()
+    system_root = run(arm64_cc[0], "-print-sysroot").strip()
     run(
         *(
             sys.executable,
@@ -97,11 +93,10 @@ def test_arm64_passes_the_tests_of_the_loops(arm64, arm64_cc, tmp_path):
             ROOT / "requirements.lock",
         ),
         *(f"--platform=manylinux{glibc}_aarch64" for glibc in ("2014", "_2_28")),
-        f"--python-version={program.name.removeprefix('python')}",
-        f"--target={arm64}/packages",
+        f"--target={tmp_path}/packages",
     )
-    python = ("qemu-aarch64", "-cpu", "cortex-a53", "-L", arm64, program)
-    options = {"cwd": tmp_path, "env": os.environ | {"PYTHONPATH": f"{arm64}/packages"}}
+    python = ("qemu-aarch64", "-cpu", "cortex-a53", "-L", system_root, arm64 / "bin/python")
+    options = {"cwd": tmp_path, "env": os.environ | {"PYTHONPATH": f"{tmp_path}/packages"}}
     run(*python, "-c", "from bkctl import native; assert native.compiled, native.fallback_reason", **options)
     print(
         run(

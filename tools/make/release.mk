@@ -19,7 +19,7 @@ dist-test: needs-dist-test dist ## try the one file, the wheel, the sdist, HEAD 
 	unshare --net sh -c 'ip link set lo up && $(BIN)/python -m pytest -v tests/distribution/test_binary.py'
 	$(BIN)/python -m pytest -v tests/distribution/test_install.py
 
-cross: needs-cross ## compile the extension for ARM64 and musl, and test it with qemu-user; needs root on x86-64 Debian
+cross: needs-cross ## compile the extension for ARM64 and musl, and test it with qemu-user; needs root and micromamba on x86-64 Debian
 	$(BIN)/python -m pytest -v -rP tests/distribution/test_cross.py
 
 $(VENV)-dist/.ready: $(READY)

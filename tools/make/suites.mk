@@ -151,7 +151,7 @@ torture: needs-torture ## inject real faults into real processes, about 25 minut
 deploy-systemd: needs-deploy-systemd binary ## follow docs/admin/deployment.md under systemd, and inject faults; needs root
 	$(BIN)/python -m tests.deployment systemd
 
-deploy-images: needs-deploy-images ## build both generated images, and run a bookie from each; needs root
+deploy-images: needs-deploy-images ## build both generated images, and run a bookie from each; needs root and micromamba
 	$(BIN)/python -m tests.deployment images
 
 deploy-k8s: needs-deploy-k8s ## apply the generated manifest to a real API server; needs root and micromamba
