@@ -12,7 +12,7 @@ from typing import Any
 
 MANY_OBJECTS = 5_000  # scanning this many takes 1 or 2 ms
 _MANY_REFERENCES = 25_000  # a few large containers are as slow to scan as many objects
-_NEW_OBJECTS = 700  # between two collections of generation 0; Python's default
+_NEW_OBJECTS = 700  # between two collections of generation 0
 # collections of generation 0 per one of generation 1; a full one follows, with 3,500 new objects
 _SHORT_SEARCHES = 2
 _CONTAINERS = frozenset((dict, list, set, tuple, deque))

@@ -51,11 +51,12 @@ def debian_root(name, packages, release=None):
 
 
 def wheels(lock):
-    """Return directories with the packages of a lock file for this Python, and pip's build tool."""
+    """Return directories with the packages of a lock file for this Python, and the tools that build them."""
     pip = (sys.executable, "-m", "pip", "download", "-q", "--no-cache-dir", "--no-deps")
+    build_tools = ("setuptools", "wheel")
     return [
         _cached("wheels", (PYTHON, lock.read_text()), lambda directory: [*pip, "-r", lock, "-d", directory]),
-        _cached("build-wheels", PYTHON, lambda directory: [*pip, "wheel", "-d", directory]),
+        _cached("build-wheels", build_tools, lambda directory: [*pip, *build_tools, "-d", directory]),
     ]
 
 

@@ -36,6 +36,6 @@ def test_the_printed_commands_succeed_only_after_re_replication(bkctl, uri, empt
     assert (exit_code(wait), exit_code(check)) == (0, 0)
     assert len(empty_cluster.items("ledger", "list", "--bookie", spare.name)) == 1
 
-    with closing(sqlite3.connect(empty_cluster.directory / "metadata.db", TIMEOUT_S)) as store, store:
+    with closing(sqlite3.connect(empty_cluster.directory / "metadata.db", timeout=TIMEOUT_S)) as store, store:
         store.execute("UPDATE node SET data = x'00' WHERE name = 'L0000'")
     assert exit_code(check) == 9, "a ledger with corrupt metadata may still need the disk"

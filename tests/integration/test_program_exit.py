@@ -160,6 +160,11 @@ _ENDS = {
     "end of uvloop": "import uvloop; kept = uvloop.run(write_async()); os._exit(0)",
     "loop that is never closed": "kept = asyncio.new_event_loop().run_until_complete(write_async())",
     "multiprocessing worker": "multiprocessing.get_context('fork').Process(target=write).start()",
+    "multiprocessing worker of the default start method": """
+        source = sys.orig_argv[sys.orig_argv.index("-c") + 1].partition("source = ")[0]
+        worker = multiprocessing.Process(target=exec, args=[source + "sys.kept = write()", {}])
+        worker.start(), worker.join()
+    """,
     "multiprocessing worker with a thread pool": """
         from concurrent.futures import ThreadPoolExecutor
         pool, kept = ThreadPoolExecutor(), []
