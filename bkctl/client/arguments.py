@@ -8,6 +8,7 @@ derive the rules from the annotations, by which a number must not be negative. A
 rule of the parameter with that name. Hot paths and generators call a rule themselves.
 """
 
+import annotationlib
 import builtins
 import enum
 import functools
@@ -15,7 +16,7 @@ import inspect
 import math
 import operator
 import os
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Container, Iterable, Mapping
 from types import NoneType, UnionType
 from typing import Any, BinaryIO, ForwardRef, NewType, Union, get_args, get_origin
 
@@ -367,10 +368,15 @@ def check_fields(instance: Any, /, **rules: Rule) -> None:
     """Check and convert the fields of a dataclass that differ from their defaults, in `__post_init__`."""
     for name, field in instance.__dataclass_fields__.items():
         if field.init and (value := getattr(instance, name)) is not field.default:
-            owner: Any = next(c for c in type(instance).__mro__ if name in inspect.get_annotations(c))
+            owner: Any = next(c for c in type(instance).__mro__ if name in _annotated_names(c))
             if owner.__module__.startswith("bkctl."):  # an application's subclass checks its own fields
                 rule = rules.get(name) or _declared_rule(field.type, field.default, owner.__init__)
                 object.__setattr__(instance, name, rule(name, value))
+
+
+def _annotated_names(cls: type) -> Container[str]:
+    """Return the names that a class annotates, even if their types are imported only for type checking."""
+    return annotationlib.get_annotations(cls, format=annotationlib.Format.FORWARDREF)
 
 
 # -- payloads ----------------------------------------------------------------------------------------

@@ -4,6 +4,7 @@
 """
 
 import copy
+import dataclasses
 import enum
 import pickle
 from contextlib import AsyncExitStack
@@ -122,6 +123,16 @@ def test_the_error_of_a_failed_writer_is_a_conflict_and_of_the_class_of_its_caus
     assert isinstance(error, errors.ConflictError)
     assert isinstance(error, kind) != (kind is errors.ClientClosedError)
     assert (str(error), error.retriable) == ("message", kind.retriable)
+
+
+def test_a_subclass_may_annotate_a_field_with_a_name_that_only_type_checkers_import():
+    @dataclasses.dataclass(frozen=True, kw_only=True)
+    class Settings(ClientSettings):
+        budget: Money | None = None  # noqa: F821
+
+    assert Settings(add_timeout_ms=1234, budget=5).add_timeout_ms == 1234
+    with pytest.raises(errors.BadInputError, match="add_timeout_ms"):
+        Settings(add_timeout_ms=-1)
 
 
 def test_an_outage_of_the_store_is_retriable():
