@@ -34,6 +34,8 @@ class NativeBuildHook(BuildHookInterface):  # type: ignore[type-arg]
     def initialize(self, version: str, build_data: dict[str, Any]) -> None:
         if os.environ.get("BKCTL_NATIVE") == "0":
             return
+        if sys.version_info < (3, 14):  # noqa: UP036
+            return  # pip checks `requires-python` only after this hook, which cannot parse the package there
         reason = ""
         try:
             compile_native(Path(self.root))

@@ -62,6 +62,16 @@ def test_without_a_compiler_the_wheel_is_for_every_platform(
     }
 
 
+def test_an_old_python_compiles_nothing_so_that_pip_can_name_the_required_version(tmp_path: Path) -> None:
+    code = (
+        "import sys, hatch_build; sys.version_info = (3, 11); data = {}; "
+        "hatch_build.NativeBuildHook(sys.argv[1], {}, None, None, '', 'wheel').initialize('standard', data); "
+        "print(data)"
+    )
+    done = run(code, str(tmp_path), cwd=ROOT)
+    assert (done.stdout, done.stderr) == ("{}\n", "")
+
+
 def test_what_cannot_be_loaded_is_passed_over(tmp_path: Path) -> None:
     """Something else than a library, one that was compiled from other sources, and BKCTL_NATIVE=0."""
     built, _ = wheel(tmp_path, CFLAGS="-O0")  # which compiles faster
