@@ -1,5 +1,5 @@
 # `make demo` and `make test` need only Python and make, and install nothing outside the checkout.
-# PYTHON=PATH selects the interpreter of .venv.
+# PYTHON=FILE selects the interpreter of .venv.
 #
 # This file has the everyday targets, which `make help` lists. All others are in tools/make.
 # A comment after ## is a target's help, and ##@ begins a group in `make help-all`.

@@ -28,5 +28,5 @@ else
 fi
 supported=3.$oldest
 [ "$oldest" = "$newest" ] || supported="$supported to 3.$newest"
-echo "bkctl needs CPython $supported, but $problem; install one, or name it with: make PYTHON=PATH" >&2
+echo "bkctl needs CPython $supported, but $problem; install one, or name it with: make PYTHON=FILE" >&2
 exit 1

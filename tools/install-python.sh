@@ -12,7 +12,7 @@ uv=$(command -v .venv/bin/uv || command -v uv || true)
 pip=$(command -v .venv/bin/pip || command -v pip3 || command -v pip || true)
 if [ -z "$uv$pip" ]; then
     echo "cannot install packages, because this Python lacks ensurepip, and the PATH has neither pip nor uv;" \
-        "install one of them (on Debian, python3-venv), or name another Python with: make PYTHON=PATH" >&2
+        "install one of them (on Debian, python3-venv), or name another Python with: make PYTHON=FILE" >&2
     exit 127
 fi
 if [ -n "$uv" ]; then

@@ -3,6 +3,7 @@
 import os
 import platform
 import re
+import shlex
 import shutil
 import subprocess
 import sys
@@ -65,9 +66,12 @@ _NAMESPACES = Prerequisite("user namespaces", _succeeds("unshare", "--map-root-u
 _ENSUREPIP = Prerequisite("ensurepip", _succeeds(sys.executable, "-c", "import ensurepip"), ("python3-venv",))
 _SCHEMAS = ".cache/kubernetes-validate"
 
+_CC = shlex.split(os.environ.get("CC") or "cc")
+# Versions have no Debian package, because that of an older release would not satisfy them.
 _COMPILER = [
+    _program(_CC[0], "gcc", "libc6-dev"),
     Prerequisite(
-        "a compiler for C23", _succeeds("cc", "-std=c23", "-E", "-xc", os.devnull), ("gcc", "libc6-dev")
+        "a C23 compiler such as GCC 14 (CC=FILE)", _succeeds(*_CC, "-std=c23", "-E", "-xc", os.devnull)
     ),
     _file("Python's headers", f"{sysconfig.get_path('include')}/Python.h", "python3-dev"),
 ]
@@ -106,10 +110,8 @@ _SSH = [
     Prerequisite("sshd", find_sshd, unpacked="openssh-server"),
 ]
 _MAVEN = [
-    Prerequisite(
-        "a JDK 25 or newer", _succeeds("javac", "--release", "25", "-version"), ("openjdk-25-jdk-headless",)
-    ),
-    Prerequisite("Maven 3.10 or newer", _has_recent_maven, ("maven",)),
+    Prerequisite("a JDK 25 or newer", _succeeds("javac", "--release", "25", "-version")),
+    Prerequisite("Maven 3.10 or newer", _has_recent_maven),
 ]
 _SYSTEM = [*_COMPILER, *_ZOOKEEPER, *_SHELLS, *_SSH, *map(_program, ("git", "openssl", "tmux"))]
 _LONG = [*_SYSTEM, *_VALIDATORS, _program("chromium")]

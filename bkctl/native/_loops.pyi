@@ -186,11 +186,12 @@ def read_parts(parts: list[tuple[int, int, int]], /) -> list[bytes | int]:
 # The journal
 
 type _Buffer = bytes | bytearray | memoryview
-"""A journal append: its parts, their total size, a token, whether its sync is deferred, and `placed`."""
 
 @final
 class GroupQueue[Append: tuple[Sequence[_Buffer], int, object, bool, object]]:
     """The journal's queue, which also performs group commits. Only one thread may take items.
+
+    An append has its parts, their total size, a token, whether its sync is deferred, and `placed`.
 
     The parts of a queued append must not change, and cannot be resized. Only the event loop may queue
     an `AddResponses` token, because that resumes its peer's `Outbox`.

@@ -324,7 +324,7 @@ def _acknowledges_one_early() -> AbstractContextManager[None]:
 def _fast_path_while_changing() -> AbstractContextManager[None]:
     """Responses take the fast path during an ensemble change."""
     assertion = "assert self._pending.ensemble == self._stored_ensemble"
-    return edited(LedgerAdds, "stored_next", ("self.state is not WriterState.OPEN or ", ""), (assertion, ""))
+    return edited(LedgerAdds, "stored_next", ("self.state is not WriterState.OPEN", "False"), (assertion, ""))
 
 
 @contextmanager

@@ -43,7 +43,7 @@ Not run:
   make test-system   ZooKeeper, terminals, shells, slow tests, sweeps and the manual's examples
   make lint          formatting, types, prose and generated files
   make test-all      every suite, including long tests and those with Apache BookKeeper and Pulsar"""
-_NOT_COMPILED = "  make test          the C extension, once a C compiler and Python's headers are installed"
+_NOT_COMPILED = "  make test          the C extension, once a C23 compiler and Python's headers are installed"
 
 # The files in tests/released never change, so they get no markers. The default tier checks the interfaces
 # of all releases, and runs real bookies on the data of the oldest and the newest one.

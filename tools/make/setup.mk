@@ -3,7 +3,7 @@ TOOL_TARGETS := chromium compiler iproute2 kerberos maven shells ssh tmux valida
 
 ##@ Set-up
 
-native: $(NATIVE) ## compile bkctl/native; does nothing without a compiler
+native: $(NATIVE) ## compile bkctl/native; does nothing without a compiler, and fails with one that lacks C23
 
 $(NATIVE): $(NATIVE_SOURCES) | $(READY)
 	@$(BIN)/python hatch_build.py $(ON_COMPILER_ERROR)

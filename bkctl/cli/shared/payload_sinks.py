@@ -26,10 +26,11 @@ EntryPer = Annotated[
     ),
 ]
 
-"""What belongs to each payload: a record, or the id of an entry."""
-
 type Fields[Item] = Callable[[Sequence[Item], list[int]], dict[str, list[Any]]]
-"""Returns the fields that precede the payload, by column, for items and the lengths of their payloads."""
+"""Returns the fields that precede the payload, by column, for items and the lengths of their payloads.
+
+An item is what belongs to a payload: a record, or the id of an entry.
+"""
 
 
 class RawPayloadSink[Item]:
