@@ -87,7 +87,7 @@ def test_java_https_serves_clients_with_a_certificate(
         assert mode["state"] == "ro"
         refused = bkctl.run("-C", "stranger", "gc", "status", "j1")
         assert refused.returncode == ExitCode.NOT_AUTHORISED, refused.stderr
-        assert b"or requires one; set tlsKeyStore with tlsClientAuthentication=true" in refused.stderr
+        assert b"it requires a certificate from this side; set tlsKeyStore" in refused.stderr
 
 
 def _collection(told: Callable[..., list[dict[str, Any]]]) -> None:
