@@ -7,6 +7,7 @@
 #include <dlfcn.h>
 #include <linux/futex.h>
 #include <pthread.h>
+#include <semaphore.h>
 #include <stdarg.h>
 #include <sys/syscall.h>
 #include <sys/time.h>
@@ -58,6 +59,13 @@ int pthread_cond_timedwait(pthread_cond_t *condition, pthread_mutex_t *mutex, co
     FIND_REAL(pthread_cond_timedwait);
     struct timespec converted = in_real_time(deadline);
     return real(condition, mutex, &converted);
+}
+
+/* Python's locks wait with this function if it was built for a glibc without sem_clockwait. */
+int sem_timedwait(sem_t *semaphore, const struct timespec *deadline) {
+    FIND_REAL(sem_timedwait);
+    struct timespec converted = in_real_time(deadline);
+    return real(semaphore, &converted);
 }
 
 /* gRPC waits with futexes. */

@@ -31,6 +31,7 @@ test-upgrade: needs-test-upgrade native ## rolling upgrades from the previous re
 
 test-next-year: needs-test-next-year native $(NEXT_YEAR) ## the data and interfaces of all releases, with a clock that is a year ahead
 	LD_PRELOAD="$(CURDIR)/$(NEXT_YEAR)" $(BIN)/python -c "import time; assert time.time() > $$(date -d '365 days' +%s)"
+	LD_PRELOAD="$(CURDIR)/$(NEXT_YEAR)" timeout 60 $(BIN)/python -c "import threading; threading.Event().wait(0.01)"
 	LD_PRELOAD="$(CURDIR)/$(NEXT_YEAR)" $(PYTEST) $(WORKERS) --tier default,system,long tests/released
 
 $(NEXT_YEAR): tests/released/next_year.c
