@@ -67,7 +67,7 @@ _ENSUREPIP = Prerequisite("ensurepip", _succeeds(sys.executable, "-c", "import e
 _SCHEMAS = ".cache/kubernetes-validate"
 
 _CC = shlex.split(os.environ.get("CC") or "cc")
-# Versions have no Debian package, because that of an older release would not satisfy them.
+# A check of a minimum version names no Debian package, because the installed release's may be too old.
 _COMPILER = [
     _program(_CC[0], "gcc", "libc6-dev"),
     Prerequisite(
