@@ -6,7 +6,7 @@ in the bookies' storage, and the metadata.
 
 import re
 from collections import Counter, defaultdict
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence, Set
 from dataclasses import dataclass
 
 from bkctl.formats.underreplication import lock_path
@@ -26,6 +26,8 @@ _IN_FLIGHT_US = S  # after this time, an entry that was sent is stored
 _REPEATED_MAX = 2  # entries that a continued copy writes again, so that the target syncs its part
 _OVERHEAD = 1.02  # for headers, and for the garbage that a major compaction leaves
 _EMPTY_BYTES = ENTRY_BYTES // 2  # of the entry logs of an empty volume
+
+type Replicas = Set[tuple[FiniteBookie, int]]  # with their ledger ids
 
 
 class LargeLedger(Ledger):
@@ -239,14 +241,30 @@ class SpaceOracle:
         here = {each.ledger_id for each in self.ledgers if bookie.volume_of(each.ledger_id) is volume}
         return ENTRY_BYTES * sum(ledger_id in here for ledger_id, _ in bookie.stored_entries())
 
-    def needed_bytes(self, bookie: FiniteBookie, volume: FiniteVolume) -> int:
-        """Return the size of what a volume must keep. A bookie deletes only whole ledgers."""
+    def needed_replicas(self) -> Replicas:
+        """Return what the running bookies must keep. A bookie deletes only whole ledgers."""
+        return {
+            (bookie, ledger.ledger_id)
+            for bookie in self._running
+            for ledger, entry_ids in self._stored(bookie)
+            if self._is_needed(bookie, ledger, entry_ids)
+        }
+
+    def needed_bytes(self, bookie: FiniteBookie, volume: FiniteVolume, kept: Replicas = frozenset()) -> int:
+        """Return the size of what a volume must keep, and of the `kept` replicas."""
+        return ENTRY_BYTES * sum(
+            len(entry_ids)
+            for ledger, entry_ids in self._stored(bookie)
+            if bookie.volume_of(ledger.ledger_id) is volume
+            and ((bookie, ledger.ledger_id) in kept or self._is_needed(bookie, ledger, entry_ids))
+        )
+
+    def _stored(self, bookie: FiniteBookie) -> list[tuple[Ledger, list[int]]]:
+        """Return each existing ledger with the ids of its entries on a bookie."""
         stored = defaultdict[int, list[int]](list)
         for ledger_id, entry_id in bookie.stored_entries():
-            if bookie.volume_of(ledger_id) is volume:
-                stored[ledger_id].append(entry_id)
-        needed = (each for each in self.ledgers if self._is_needed(bookie, each, stored[each.ledger_id]))
-        return ENTRY_BYTES * sum(len(stored[ledger.ledger_id]) for ledger in needed)
+            stored[ledger_id].append(entry_id)
+        return [(ledger, stored[ledger.ledger_id]) for ledger in self.ledgers]
 
     def _is_needed(self, bookie: FiniteBookie, ledger: Ledger, entry_ids: Sequence[int]) -> bool:
         metadata = ledger.metadata

@@ -264,10 +264,12 @@ class SpaceSimulation(Simulation):
         if space.fitting_repair(space.undeleted_bytes):
             self.world.covered["repair waits for deleted ledgers"] += 1
             self._await(partial(space.fitting_repair, space.undeleted_bytes), _COLLECTION_S_MAX)
-        if space.fitting_repair(space.needed_bytes):
+        while space.fitting_repair(space.needed_bytes):
             self.world.covered["repair waits for superfluous replicas"] += 1
+            # A finished repair can make another replica superfluous, which only the next collection removes.
+            remaining_bytes = partial(space.needed_bytes, kept=space.needed_replicas())
             self._step("compact")
-            self._await(partial(space.fitting_repair, space.needed_bytes))
+            self._await(partial(space.fitting_repair, remaining_bytes))
 
     def _repair_the_rest(self) -> None:
         """Add large bookies until every ledger can be fully replicated."""
