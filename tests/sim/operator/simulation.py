@@ -40,6 +40,7 @@ from bkctl.operations.metadata.backup_file import open_backup
 from bkctl.operations.metadata.changes import RecordedChange
 from bkctl.placement.balance import BalancePlan, ReplicaMove
 from bkctl.server.rollback import store_check
+from bkctl.storage import mounts
 from bkctl.types import BookieId, EntryId
 from tests.sim.operator.bookie import SimBookie
 from tests.sim.operator.oracle import NAME_KEY, Ledger, Oracle
@@ -585,6 +586,7 @@ def simulated_surroundings(world: World, session: type[Session] = Session) -> It
             patch.object(store_check, "_ID_MARGIN", _IDS_SKIPPED_MIN),
             patch.multiple(memory, MemoryTree=session, check_path=_check_path),
             patch.object(cookie, "decode", _decode_cookie),
+            patch.object(mounts, "read_mounts", list),  # searching the real ones takes a tenth of the time
             # Each bookie is a host, and lookups would shift every recorded seed.
             patch.object(bookkeeper, "client_settings", partial(client_settings, allow_shared_hosts=True)),
         ):
