@@ -5,7 +5,7 @@ import secrets
 import sys
 import time
 from collections.abc import Callable
-from concurrent.futures import FIRST_COMPLETED, Executor, ProcessPoolExecutor, wait
+from concurrent.futures import FIRST_COMPLETED, Executor, wait
 from dataclasses import dataclass
 from functools import partial
 
@@ -14,7 +14,7 @@ from tests.sim.cluster import MODES
 from tests.sim.disks import command as disks
 from tests.sim.disks.plans import ROUNDS
 from tests.sim.operator import command as operator
-from tests.sim.runner import Batch, prepare_worker, print_failures
+from tests.sim.runner import Batch, print_failures, worker_pool
 from tests.sim.space import command as space
 from tests.sim.streams import command as streams
 
@@ -69,7 +69,7 @@ def main() -> int:
     parser.add_argument("--first", type=int, default=secrets.randbits(40), help="the first seed")
     options = parser.parse_args()
     print(f"starting at seed {options.first}", flush=True)
-    with ProcessPoolExecutor(options.jobs, initializer=prepare_worker) as pool:
+    with worker_pool(options.jobs) as pool:
         return run_campaign(all_targets(), options.first, options.minutes * 60, pool, options.jobs)
 
 

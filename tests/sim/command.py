@@ -9,7 +9,6 @@ import logging
 import sys
 import time
 from collections import Counter
-from concurrent.futures import ProcessPoolExecutor
 from contextlib import nullcontext
 from functools import partial
 from unittest.mock import patch
@@ -19,7 +18,7 @@ from tests.sim.cluster import MODES
 from tests.sim.generator import PROFILES, plan_of
 from tests.sim.mutants import MUTANTS, breaks, holds, seeds_needed
 from tests.sim.plan import Plan
-from tests.sim.runner import Batch, prepare_worker, print_failures, run_each, seed_range
+from tests.sim.runner import Batch, print_failures, run_each, seed_range, worker_pool
 from tests.sim.shrink import shrink
 from tests.sim.simulation import SimulationError, ViolationError, run
 from tests.sim.world import sealed
@@ -67,7 +66,7 @@ def _check_determinism(seed: int, profile: str | None, mode: str) -> None:
 def _run_seeds(seeds: range, jobs: int, profile: str | None, mode: str, *, cells: bool) -> int:
     began, covered, done, failures = time.monotonic(), Counter[str](), 0, 0
     chunks = [seeds[first : first + _CHUNK_SEEDS] for first in range(0, len(seeds), _CHUNK_SEEDS)]
-    with ProcessPoolExecutor(jobs, initializer=prepare_worker) as pool:
+    with worker_pool(jobs) as pool:
         batches = pool.map(partial(run_batch, profile=profile, mode=mode), chunks)
         for chunk, batch in zip(chunks, batches, strict=True):
             done += len(chunk)
@@ -99,7 +98,7 @@ def _mutants(names: list[str], jobs: int) -> int:
     """Return 1 if a mutant is missed. An outdated mutant raises AssertionError or SimulationError."""
     missed = 0
     wanted = [number for number, mutant in enumerate(MUTANTS) if not names or mutant.name in names]
-    with ProcessPoolExecutor(jobs, initializer=prepare_worker) as pool:
+    with worker_pool(jobs) as pool:
         for number, seeds in zip(wanted, pool.map(_seeds_needed, wanted), strict=True):
             mutant = MUTANTS[number]
             missed += seeds is None

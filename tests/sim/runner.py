@@ -4,19 +4,26 @@ import argparse
 import asyncio
 import gc
 import logging
+import multiprocessing
+import os
+import secrets
 import shlex
 import sys
 import time
 from collections import Counter
-from collections.abc import Callable, Collection, Sequence
-from concurrent.futures import ProcessPoolExecutor
+from collections.abc import Callable, Collection, Iterator, Sequence
+from concurrent.futures import Executor, ProcessPoolExecutor
+from contextlib import contextmanager
 from contextvars import copy_context
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Any
+from unittest.mock import patch
 
 from bkctl.runtime import sharded_dict
 from tests.sim.world import World
+
+_HASH_SEED = "PYTHONHASHSEED"
 
 
 @dataclass
@@ -40,13 +47,28 @@ def run_each(run_seed: Callable[[int], Counter[str]], seeds: range) -> Batch:
 
 
 def print_failures(batch: Batch, module: str, *options: str) -> None:
-    """Print each failure with the command that replays it."""
+    """Print each failure with the command that replays it. Call this inside `worker_pool`."""
+    python = ["env", f"{_HASH_SEED}={os.environ[_HASH_SEED]}", sys.executable]
     for seeds, error in batch.failures.items():
-        command = shlex.join([sys.executable, "-m", module, *options, "--replay", seeds])
+        command = shlex.join([*python, "-m", module, *options, "--replay", seeds])
         print(f"seed {seeds}: {error}\n  replay: {command}", flush=True)
 
 
-def prepare_worker() -> None:
+@contextmanager
+def worker_pool(jobs: int) -> Iterator[Executor]:
+    """Start workers with a random but known hash seed, which a replay needs.
+
+    The product starts some concurrent requests in the order of a set of strings, which affects the trace.
+    """
+    hash_seed = os.environ.get(_HASH_SEED, "")
+    with (
+        patch.dict(os.environ, {_HASH_SEED: hash_seed if hash_seed.isdigit() else str(secrets.randbits(32))}),
+        ProcessPoolExecutor(jobs, multiprocessing.get_context("spawn"), initializer=_prepare_worker) as pool,
+    ):
+        yield pool
+
+
+def _prepare_worker() -> None:
     """Silence the provoked warnings, and collect cycles rarely, because simulations create much garbage."""
     logging.disable()
     sharded_dict._PARTS = 7  # creating a thousand shards for each simulated bookie takes a fifth of the time
@@ -110,7 +132,7 @@ class Simulator:
     def _run_seeds(self, seeds: range, jobs: int, profile: str | None) -> int:
         began, covered, failed = time.monotonic(), Counter[str](), 0
         chunks = [seeds[first : first + self.batch_seeds] for first in range(0, len(seeds), self.batch_seeds)]
-        with ProcessPoolExecutor(jobs, initializer=prepare_worker) as pool:
+        with worker_pool(jobs) as pool:
             batches = pool.map(partial(self.run_batch, profile=profile), chunks)
             for chunk, batch in zip(chunks, batches, strict=True):
                 covered += batch.covered

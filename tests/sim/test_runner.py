@@ -14,16 +14,25 @@ import pytest
 
 from tests.sim import campaign, runner
 from tests.sim.campaign import Target, all_targets, run_campaign
-from tests.sim.runner import Batch, Simulator, print_failures, run_each
+from tests.sim.runner import Batch, Simulator, print_failures, run_each, worker_pool
 
 
 def fail_seed_7(seeds, profile=None):
     return run_each(lambda seed: Counter(passed=(seed - 7) // (seed - 7)), seeds)
 
 
+def replay_command(capsys, *module_and_options):
+    print_failures(Batch(failures={"1": "error"}), *module_and_options)
+    return shlex.split(capsys.readouterr().out.partition("replay: ")[2])
+
+
 @pytest.fixture
-def main(monkeypatch):
-    monkeypatch.setattr(runner, "ProcessPoolExecutor", lambda jobs, **_: ThreadPoolExecutor(jobs))
+def threads_as_workers(monkeypatch):
+    monkeypatch.setattr(runner, "ProcessPoolExecutor", lambda jobs, *_, **__: ThreadPoolExecutor(jobs))
+
+
+@pytest.fixture
+def main(monkeypatch, threads_as_workers):
     monkeypatch.setattr(logging, "disable", lambda: None)
     mutant = SimpleNamespace(name="M1", defect="undetectable", seeds_max=5)
     simulator = Simulator(
@@ -62,6 +71,7 @@ def test_an_empty_range_of_seeds_is_rejected(main):
         main("--seeds", "5:5")
 
 
+@pytest.mark.usefixtures("threads_as_workers")
 @pytest.mark.parametrize(("duration_s", "batches"), [(0, [1, 1]), (20, [10, 2])])
 def test_a_campaign_shares_its_time_and_reports_each_failure_once(monkeypatch, capsys, duration_s, batches):
     elapsed_s = []
@@ -72,7 +82,7 @@ def test_a_campaign_shares_its_time_and_reports_each_failure_once(monkeypatch, c
 
     monkeypatch.setattr(campaign, "time", SimpleNamespace(monotonic=lambda: sum(elapsed_s)))
     targets = [Target("fast --mode b", partial(run_batch, 1)), Target("slow", partial(run_batch, 5))]
-    with ThreadPoolExecutor(1) as pool:
+    with worker_pool(1) as pool:
         assert run_campaign(targets, 3, duration_s, pool, 1) == 1
     assert [elapsed_s.count(1), elapsed_s.count(5)] == batches
     assert capsys.readouterr().out.count("-m fast --mode b --replay 7\n") == 1
@@ -84,6 +94,15 @@ def test_each_simulator_runs_a_batch_and_accepts_its_replay_command(target, caps
     batch = target.run_batch(range(1, 2))
     assert batch.covered
     assert not batch.failures
-    print_failures(Batch(failures={"1": "error"}), *target.command.split())
-    command = shlex.split(capsys.readouterr().out.partition("replay: ")[2])
+    with worker_pool(1):
+        command = replay_command(capsys, *target.command.split())
     assert subprocess.check_output(command, cwd=Path(__file__).parents[2])
+
+
+@pytest.mark.system
+def test_a_replay_hashes_strings_as_the_workers_did(tmp_path, capsys):
+    (tmp_path / "print_hash.py").write_text("print(hash('b0:3181'))")
+    with worker_pool(1) as pool:
+        workers_hash = pool.submit(hash, "b0:3181").result()
+        command = replay_command(capsys, "print_hash")
+    assert int(subprocess.check_output(command, cwd=tmp_path)) == workers_hash
