@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 from bkctl.errors import BookiesUnreachableError, BookKeeperError, ClientClosedError, RefusedError
 from bkctl.quorum.reachability import Failure, Unreachable, find_unreachable
-from bkctl.runtime.tasks import ConcurrentMap, cancel, supervised, wait_for
+from bkctl.runtime.tasks import ConcurrentMap, cancel, shielded, supervised, wait_for
 from bkctl.types import BookieId
 
 if TYPE_CHECKING:
@@ -78,7 +78,7 @@ async def with_bookies[T](client: "BookKeeper", query: Awaitable[T]) -> T:
     """
     check = asyncio.create_task(require_bookies(client))
     try:
-        async with supervised(lambda: asyncio.shield(check)):
+        async with supervised(lambda: shielded(check)):
             result = await query
     except BookKeeperError, RefusedError:
         await check

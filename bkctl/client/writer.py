@@ -73,6 +73,7 @@ from bkctl.quorum.pending import entries_in
 from bkctl.quorum.schedule import RoundRobinSchedule
 from bkctl.runtime import running_time
 from bkctl.runtime.ending import Ending, twin, when_dropped
+from bkctl.runtime.tasks import shielded
 from bkctl.types import BookieId, EntryId, LedgerId, LedgerMetadata, Versioned
 
 # A block of entries is packed, sent and resent as a unit.
@@ -694,7 +695,7 @@ class LedgerWriter:
         if not self._closed.done():
             try:
                 async with running_time.timeout(None if limit_ms is None else limit_ms / 1000):
-                    await asyncio.shield(self._closed)
+                    await shielded(self._closed)
             except TimeoutError:
                 raise MetadataUnreachableError(
                     f"ledger {self.ledger_id} is not closed yet: metadata store unavailable for {limit_ms} ms"

@@ -14,7 +14,7 @@ from bkctl.client.bookkeeper import BookKeeper
 from bkctl.client.factory import temporary_pool
 from bkctl.client.transport.pool import BookiePool
 from bkctl.replicas.checker import list_timeout_ms
-from bkctl.runtime.tasks import cancel
+from bkctl.runtime.tasks import cancel, shielded
 
 LEDGERS_AT_ONCE = 64
 _SHORT_LEDGER_ENTRIES = 10_000  # the list of a longer ledger would delay the others on its connection
@@ -34,7 +34,7 @@ class _Batch:
             self._unsent[key] = task = asyncio.create_task(self._send(key, read))
             self.reads.add(task)
             task.add_done_callback(self._forget)
-        return asyncio.shield(self._unsent[key])
+        return shielded(self._unsent[key])
 
     async def _send[T](self, key: Hashable, read: Callable[[], Awaitable[T]]) -> T:
         await asyncio.sleep(self.client.metadata.tree.pace.round_trip_s * _GATHERING)

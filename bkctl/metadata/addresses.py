@@ -26,7 +26,7 @@ from bkctl.metadata.registration import RegistrationClient
 from bkctl.metadata.retry import STORE_UNAVAILABLE, RetryPolicy
 from bkctl.metadata.watcher import WatchTasks
 from bkctl.runtime import running_time
-from bkctl.runtime.tasks import cancel
+from bkctl.runtime.tasks import cancel, shielded
 from bkctl.types import Address, BookieId
 
 LOOKUP_TIMEOUT_S = 0.5  # how long to wait for the store if a fallback address is known
@@ -66,7 +66,7 @@ class BookieAddresses:
 
     async def _prefetch(self, bookie_id: BookieId) -> None:
         """Look a bookie up, unless the lookup of a concurrent call succeeds."""
-        if (other := self._prefetches.get(bookie_id)) is not None and await asyncio.shield(other):
+        if (other := self._prefetches.get(bookie_id)) is not None and await shielded(other):
             return
         outcome = self._prefetches[bookie_id] = asyncio.get_running_loop().create_future()
         has_succeeded = False

@@ -30,6 +30,19 @@ async def wait_for(event: asyncio.Event, timeout_s: float | None) -> None:
             await event.wait()
 
 
+async def shielded[T](future: "asyncio.Future[T]") -> T:
+    """Return the result of a future, which continues if the caller is cancelled.
+
+    `asyncio.shield` would then log the future's error with a traceback, even if its owner handles the error.
+    """
+    try:
+        if not future.done():
+            await asyncio.wait([future])
+        return future.result()
+    finally:
+        del future  # its error would form a cycle with this frame
+
+
 @asynccontextmanager
 async def supervised(monitor: Callable[[], Awaitable[object]]) -> AsyncIterator[None]:
     """Run `monitor` in a task while the block runs. If it fails, cancel the block and raise its error."""

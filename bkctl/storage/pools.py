@@ -12,6 +12,7 @@ import enum
 from collections.abc import Callable
 from concurrent.futures import Executor
 
+from bkctl.runtime.tasks import shielded
 from bkctl.storage.disk_executor import DiskExecutor
 
 
@@ -40,7 +41,7 @@ async def run_in[*Arguments, Result](
         return await start_in(pool, call, *arguments)
     future = start_in(pool, call, *arguments)
     try:
-        return await asyncio.shield(future)
+        return await shielded(future)
     except asyncio.CancelledError:
         await asyncio.gather(future, return_exceptions=True)
         raise

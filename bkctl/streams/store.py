@@ -30,7 +30,7 @@ from bkctl.metadata.clock import store_time_ms
 from bkctl.metadata.retry import RETRY_DELAY_S, STORE_UNAVAILABLE, RetryPolicy, is_temporary
 from bkctl.metadata.scan import list_children, read_nodes
 from bkctl.runtime.backoff import Backoff
-from bkctl.runtime.tasks import cancel
+from bkctl.runtime.tasks import cancel, shielded
 from bkctl.streams.segments import sorted_segments
 from bkctl.streams.transactions import VERSION, Change, StreamPaths, StreamVersions
 from bkctl.types import LedgerId, Versioned
@@ -110,7 +110,7 @@ class StreamStore:
     async def clean_up(self, work: Callable[[], Awaitable[None]]) -> None:
         """Repeat `work` until it succeeds or the store is unusable, even if the caller stops waiting."""
         if not self._is_closed:
-            await asyncio.shield(self.spawn(self._repeat(work)))
+            await shielded(self.spawn(self._repeat(work)))
 
     async def _repeat(self, work: Callable[[], Awaitable[None]]) -> None:
         backoff = Backoff(RETRY_DELAY_S, _CLEAN_UP_PAUSE_S_MAX)

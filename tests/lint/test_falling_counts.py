@@ -14,7 +14,7 @@ ROOT = Path(__file__).parents[2]
 
 # Lower a number when its test asks for that, and never raise it.
 PRIVATE_PATCHES = 222
-IMPORTS_IN_FUNCTIONS = 364
+IMPORTS_IN_FUNCTIONS = 363
 
 _PRIVATE = re.compile(r"(?:^|\.)_(?!_\w+__\b)\w")
 _PATCHER = re.compile(r"(?:^|\.)(?:setattr|delattr|setitem|delitem|patch(?:\.object|\.dict|\.multiple)?)$")

@@ -33,6 +33,7 @@ from bkctl.errors import (
 from bkctl.formats.bookie_identity import BookieTarget
 from bkctl.runtime import connection_errors, running_time
 from bkctl.runtime.keepalive import enable_keepalive
+from bkctl.runtime.tasks import shielded
 from bkctl.security.faults import fault_of
 from bkctl.wire.events import AddRejected, AddRunsStored, AddsStored, Event, PartialResponse, Response
 
@@ -211,7 +212,7 @@ class BookieConnection[M: WireProtocol](asyncio.Protocol):
     async def close(self, error: BookKeeperError) -> None:
         """Close the connection, and fail all requests in flight with `error`."""
         self.start_close(error)
-        await asyncio.shield(self._closed)
+        await shielded(self._closed)
 
     def start_close(self, error: BookKeeperError) -> None:
         """Close the connection as `close` does, without waiting for its socket."""

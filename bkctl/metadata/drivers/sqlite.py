@@ -44,6 +44,7 @@ from bkctl.metadata.drivers.sqlite_session import (
     require_session,
 )
 from bkctl.metadata.drivers.validation import check_multi, check_path, check_write
+from bkctl.runtime.tasks import shielded
 from bkctl.runtime.threads import SerialExecutor
 
 _POLL_MS = 75  # the maximum delay of an event that another process causes
@@ -250,7 +251,7 @@ class SqliteTree(SessionTree):
             try:
                 with suppress(TimeoutError):
                     async with asyncio.timeout(_CLOSE_S):
-                        if error := (await asyncio.shield(asyncio.wrap_future(closing))).error:
+                        if error := (await shielded(asyncio.wrap_future(closing))).error:
                             raise error
             finally:
                 self._stopped.set()

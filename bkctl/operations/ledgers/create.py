@@ -1,5 +1,6 @@
 """Creates ledgers with default quorum sizes, and opens writers for existing ledgers."""
 
+import asyncio
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
@@ -16,6 +17,7 @@ from bkctl.errors import (
 from bkctl.operations.progress import ProgressCallback, notify, warn
 from bkctl.quorum.schedule import RoundRobinSchedule
 from bkctl.runtime.advice import Command
+from bkctl.runtime.tasks import shielded
 from bkctl.types import DigestType, LedgerId, LedgerMetadata, MetadataState, Versioned
 from bkctl.wire.events import IdState
 
@@ -199,11 +201,9 @@ def attach_writer(
 
 async def create_or_undo[T](create: Awaitable[T], delete: Callable[[T], Awaitable[object]]) -> T:
     """Create a temporary ledger. A cancelled creation may still succeed, so it is awaited and undone."""
-    import asyncio
-
     creating = asyncio.ensure_future(create)
     try:
-        return await asyncio.shield(creating)
+        return await shielded(creating)
     except asyncio.CancelledError:
         with suppress(Exception):
             await delete(await creating)

@@ -29,6 +29,7 @@ from bkctl.errors import BadInputError, BkctlError, CorruptDataError, RefusedErr
 from bkctl.formats.directory_record import DirectoryEntry, DirectoryRecord, ServiceState
 from bkctl.formats.journal import GUARD_NAME
 from bkctl.runtime import running_time
+from bkctl.runtime.tasks import shielded
 from bkctl.runtime.timestamps import now_ms
 from bkctl.server.directories.retention import JournalRetention
 from bkctl.server.directories.slot import DirectorySlot, DiskAccess, RetiredStorage
@@ -242,7 +243,7 @@ class DirectorySet:
 
         task = self._spawn(run())
         try:
-            await asyncio.shield(task)
+            await shielded(task)
         except asyncio.CancelledError:
             await asyncio.wait([task])
             raise

@@ -107,7 +107,9 @@ async def test_a_concurrent_check_adds_no_time() -> None:
         (0, errors.NotFoundError, errors.NotFoundError),
     ],
 )
-async def test_the_finding_replaces_an_outcome_that_depends_on_bookies(seconds, error, expected) -> None:
+async def test_the_finding_replaces_an_outcome_that_depends_on_bookies(
+    seconds, error, expected, caplog
+) -> None:
     async def query() -> None:
         await asyncio.sleep(seconds)
         if error:
@@ -115,6 +117,7 @@ async def test_the_finding_replaces_an_outcome_that_depends_on_bookies(seconds, 
 
     with pytest.raises(expected):
         await with_bookies(Client(DROPPED), query())
+    assert not caplog.text
 
 
 def test_a_proxy_that_fails_between_two_probes_is_no_evidence_about_any_bookie():

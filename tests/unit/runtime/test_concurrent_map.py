@@ -9,7 +9,7 @@ from contextlib import suppress
 
 import pytest
 
-from bkctl.runtime.tasks import ConcurrentMap, for_each, map_concurrently, run_all, together
+from bkctl.runtime.tasks import ConcurrentMap, for_each, map_concurrently, run_all, shielded, together
 
 pytestmark = pytest.mark.instant
 
@@ -154,3 +154,17 @@ async def test_steps_that_run_together_report_the_error_of_the_earliest() -> Non
     with pytest.raises(ValueError, match="2"):
         await together(fail(2), fail(1), asyncio.sleep(100))
     assert (asyncio.get_running_loop().time(), len(asyncio.all_tasks())) == (4, 1)
+
+
+async def test_a_shielded_task_outlasts_its_caller_and_only_its_owner_sees_its_error(caplog):
+    async def fail_later() -> None:
+        await asyncio.sleep(2)
+        raise ItemError
+
+    task = asyncio.create_task(fail_later())
+    with pytest.raises(TimeoutError):
+        await asyncio.wait_for(shielded(task), 1)
+    for _ in ("running", "done"):
+        with pytest.raises(ItemError):
+            await shielded(task)
+    assert not caplog.text
