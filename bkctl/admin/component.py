@@ -68,7 +68,7 @@ class AdminComponent:
             authorizer = Authorizer(
                 settings, certificates=settings.tls and settings.tls_client_authentication
             )
-            self._listener = LazyListener(self._service, authorizer, grpc_tls_context(settings))
+            self._listener = LazyListener(self._service, authorizer, grpc_tls_context(view.keys))
             port = await self._listener.open(settings.admin_host, settings.admin_port)
             host = _advertised_host(settings.admin_host, view.address)
             endpoints.append(

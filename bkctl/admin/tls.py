@@ -27,12 +27,16 @@ _PLAINTEXT_RESPONSE = (
 )
 
 
-def grpc_tls_context(settings: SecuritySettings) -> ReloadingContext | None:
-    """Return the admin service's TLS context, or None if the bookie does not use TLS.
+def grpc_tls_context(of_bookie: ReloadingContext | None) -> ReloadingContext | None:
+    """Return a copy of the bookie's TLS context, if it has one, because the admin service changes its own.
 
     Raises BadInputError if a key or certificate file is unusable.
     """
-    return ReloadingContext.for_bookie(settings) if settings.tls else None
+    if of_bookie is None:
+        return None
+    keys = ReloadingContext.for_bookie(of_bookie.settings)
+    keys.check_renewal = of_bookie.check_renewal
+    return keys
 
 
 def http_tls_context(settings: SecuritySettings) -> ReloadingContext | None:

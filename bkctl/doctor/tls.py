@@ -27,8 +27,8 @@ from bkctl.runtime.text import strip_bookie_prefix
 from bkctl.security.certificate import CertificateInfo, format_days, parse_certificates
 from bkctl.security.key_stores import read_password, trusted_certificates
 from bkctl.security.presented import other_key_stores
-from bkctl.security.self_check import check_handshake
 from bkctl.security.tls import ReloadingContext, client_context, load_key
+from bkctl.security.trial_handshake import check_handshake
 from bkctl.types import Address
 
 _RENEW = "renew it, and replace the old file: no restart is needed"

@@ -567,9 +567,9 @@ _ALL = (
     Explanation(
         "CERTIFICATE_UNUSABLE",
         Severity.WARNING,
-        "The bookie's certificate files were replaced, and it cannot use the new ones. It continues with "
-        "the old certificate, but may fail to restart. To check the files, run `bkctl doctor tls -c "
-        "bk_server.conf` on its machine.",
+        "The bookie's certificate files were replaced, and it cannot use the new ones, or its own client "
+        "rejects the new certificate. It continues with the old one, but may fail after a restart. To check "
+        "the files, run `bkctl doctor tls -c bk_server.conf` on its machine.",
         action="correct the files before the bookie restarts; '{}' on its machine checks them",
         action_words="doctor tls -c bk_server.conf",
     ),

@@ -4,14 +4,11 @@ Autorecovery first uses that client after a bookie is lost, which is too late to
 """
 
 import re
-import ssl
-from contextlib import suppress
 from pathlib import Path
 
 from bkctl.config.security import ClientConf, SecuritySettings, client_conf_of
 from bkctl.errors import BadInputError, UnauthorizedAccessError
 from bkctl.security import jaas
-from bkctl.security.certificate import describe_tls_error
 from bkctl.security.permissions import ANONYMOUS, Identity, Permission, PermissionsFile
 from bkctl.security.roles import identity_in, require_role
 from bkctl.security.sasl import (
@@ -21,9 +18,8 @@ from bkctl.security.sasl import (
     sasl_server_factory,
     server_plugin,
 )
-from bkctl.security.tls import client_context, load_key, server_context
-
-_STEPS_MAX = 16  # round trips of a TLS handshake
+from bkctl.security.tls import load_key
+from bkctl.security.trial_handshake import check_handshake
 
 
 def check_internal_client(settings: SecuritySettings, host: str) -> str:
@@ -45,32 +41,6 @@ def check_internal_client(settings: SecuritySettings, host: str) -> str:
         needed = Permission.READ | Permission.RECOVER
         if needed & PermissionsFile(Path(settings.rights_file)).of(identity) != needed:
             return f"bkctl.rightsFile must give {identity} the permissions read and recover"
-    return ""
-
-
-def check_handshake(settings: SecuritySettings, host: str) -> str:
-    """Return why the internal client's TLS handshake fails, or "" if it succeeds. Raises BadInputError."""
-    up, down = ssl.MemoryBIO(), ssl.MemoryBIO()
-    context = client_context(client_conf_of(settings))
-    context.check_hostname &= bool(host)
-    try:
-        client = context.wrap_bio(down, up, server_hostname=host or None)
-    except ValueError as error:
-        return f"{host!r} is not a valid host name: {error}"
-    server = server_context(settings).wrap_bio(up, down, server_side=True)
-    for _ in range(_STEPS_MAX):
-        for side in (client, server):
-            try:
-                with suppress(ssl.SSLWantReadError):
-                    side.do_handshake()
-            except ssl.SSLError as error:
-                if side is client:
-                    where = f" at {host}" if host else ""
-                    return f"the client rejects the bookie{where}: {describe_tls_error(error)}"
-                advice = "; clientKeyStore can name another key for clients"
-                is_certificate = isinstance(error, ssl.SSLCertVerificationError)
-                reason = describe_tls_error(error)
-                return f"the bookie rejects the client: {reason}{advice if is_certificate else ''}"
     return ""
 
 

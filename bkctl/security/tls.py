@@ -271,6 +271,8 @@ class ReloadingContext:
         self._loaded = load(settings)
         self.fault = ""
         """Why the changed files are not in use; empty if there is no such problem."""
+        self.check_renewal: Callable[[ssl.SSLContext, ssl.SSLContext], str] = lambda _old, _new: ""
+        """Returns why a new context must not replace the old one, or an empty string."""
         poll_periodically(self._check_files)
 
     @classmethod
@@ -334,7 +336,8 @@ class ReloadingContext:
     def _reload(self) -> None:
         try:
             loaded = self._load(self.settings)
-            if loaded.certificate and (problem := loaded.certificate.fault(time.time() * 1000)):
+            problem = loaded.certificate.fault(time.time() * 1000) if loaded.certificate else ""
+            if problem := problem or self.check_renewal(self._loaded.context, loaded.context):
                 raise BadInputError(f"the new certificate: {problem}")
         except BadInputError as error:
             if str(error) != self.fault:

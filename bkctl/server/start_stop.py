@@ -130,6 +130,7 @@ async def start_bookie(
         address = Address(host, port.number) if host else bookie_address(settings, port.number)
         bookie_id = bookie_id_of(settings, address)
         on_identified(bookie_id)
+        credentials.guard_renewals(settings, address.host)
         warn_if_limit_is_low(len(settings.ledger_directories))
         budget = plan_memory(settings, environment.memory_limit())
         _log_budget(budget)

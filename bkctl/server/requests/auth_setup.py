@@ -1,6 +1,7 @@
 """The TLS and authentication setup that all connections of a bookie share."""
 
 from dataclasses import dataclass
+from functools import partial
 from typing import TYPE_CHECKING, cast
 
 from bkctl.config.bookie import BookieSettings
@@ -11,6 +12,7 @@ from bkctl.formats import request_v3 as v3
 from bkctl.formats.frame import LENGTH_BYTES, V3_FIRST_BYTE
 from bkctl.formats.pb import wire_pb2 as pb
 from bkctl.security.tls import ReloadingContext, bookie_tls_context
+from bkctl.security.trial_handshake import check_renewal
 from bkctl.server.requests.handler import RequestHandler
 from bkctl.server.requests.read_peer import ReadPeer
 from bkctl.server.requests.v3 import RequestProcessorV3
@@ -42,6 +44,11 @@ class Credentials:
     def load(cls, settings: BookieSettings) -> "Credentials":
         """Read their files. Raises BadInputError if a file or setting is unusable."""
         return cls(bookie_tls_context(settings), create_authenticator(settings))
+
+    def guard_renewals(self, settings: BookieSettings, host: str) -> None:
+        """Keep the certificate if its files are replaced with one that clients would reject at `host`."""
+        if self.keys is not None:
+            self.keys.check_renewal = partial(check_renewal, settings, host)
 
 
 @dataclass(frozen=True, slots=True)

@@ -8,6 +8,7 @@ import pytest
 
 from bkctl.client.transport.handshake import set_process_credentials
 from tests.support.certificates import LOCAL, Authority, authority
+from tests.support.polling import eventually
 from tests.unit.cli.conftest import Bkctl
 from tests.unit.cli.results import items
 from tests.unit.cli.threaded_bookie import ThreadedBookie
@@ -129,3 +130,20 @@ def test_health_warns_before_a_certificate_ends(
     (found,) = [each for each in json.loads(result.out)["items"] if each["code"] == "CERTIFICATE_ENDS"]
     assert (found["severity"], found["next"]) == ("warning", "bkctl doctor tls")
     assert "its certificate expires in 19 days" in str(found)
+
+
+def test_a_bookie_stays_reachable_if_it_gets_the_certificate_of_another_host(bkctl, uri, tmp_path):
+    texts = authority().write_pem(tmp_path / "keys") | {"tlsCertFilesRefreshDurationSeconds": "1"}
+    bkctl("context", "add", "secure", uri, "--client-conf", str(client_conf(tmp_path)), "--use")
+
+    def fault():
+        problems = json.loads(bkctl("health", "-o", "json").out)["items"]
+        return "".join(each["text"] for each in problems if each["code"] == "CERTIFICATE_UNUSABLE")
+
+    with ThreadedBookie(uri, tmp_path / "bookie", **texts):
+        authority().write_pem(tmp_path / "keys", "b2.example")
+        eventually(lambda: "does not name its host" in fault())
+        assert bkctl("bookie", "ping", "--all", "-n", "1", "--write").code == 0
+        assert bkctl("gc", "status", "bookie-1").code == 0
+        authority().write_pem(tmp_path / "keys")
+        eventually(lambda: not fault())

@@ -1,0 +1,47 @@
+"""A bookie keeps a certificate that its client accepts, if the files change to one that it rejects."""
+
+from itertools import count, product
+from pathlib import Path
+
+import pytest
+
+from bkctl.config.bookie import load_bookie_settings
+from bkctl.security.tls import ReloadingContext
+from bkctl.server.requests.auth_setup import Credentials
+from tests.support.certificates import Authority, authority
+
+_CAS = {"old": authority(), "new": Authority("new")}
+
+
+def _install(directory, ca, host, trusted):
+    texts = _CAS[ca].write_pem(directory, host)
+    Path(texts["tlsTrustStore"]).write_bytes(b"".join(_CAS[each].pem for each in trusted))
+    return texts
+
+
+@pytest.mark.parametrize("mutual", ["true", "false"])
+@pytest.mark.parametrize(
+    ("ca", "host", "trusted"), [*product(_CAS, ["b1", "b2"], [("old",), ("new",), ("old", "new")])]
+)
+def test_only_an_accepted_certificate_is_kept_instead_of_a_rejected_one(tmp_path, mutual, ca, host, trusted):
+    texts = _install(tmp_path, "old", "b1", ["old"]) | {"tlsClientAuthentication": mutual}
+    settings = load_bookie_settings(None, texts)
+    keys = ReloadingContext.for_bookie(settings, count(step=settings.tls_refresh_s).__next__)
+    Credentials(keys, None).guard_renewals(settings, "b1")
+    first = keys.context
+
+    _install(tmp_path, ca, host, trusted)
+    is_kept = "old" in trusted and not (ca in trusted and host == "b1")
+    assert (keys.context is first) == ("the client rejects the bookie at b1" in keys.fault) == is_kept
+
+    _install(tmp_path, "new", "b1", ["old", "new"])
+    assert (keys.certificate().issuer, keys.fault) == ("CN=new", "")
+
+
+def test_an_unusable_store_of_the_client_does_not_prevent_a_renewal(tmp_path):
+    texts = _install(tmp_path, "old", "b1", ["old"]) | {"clientTrustStore": str(tmp_path / "missing.pem")}
+    settings = load_bookie_settings(None, texts)
+    keys = ReloadingContext.for_bookie(settings, count(step=settings.tls_refresh_s).__next__)
+    Credentials(keys, None).guard_renewals(settings, "b1")
+    _install(tmp_path, "new", "b1", ["old"])
+    assert keys.certificate().issuer == "CN=new"
