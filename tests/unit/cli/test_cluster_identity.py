@@ -81,6 +81,26 @@ def test_a_context_follows_only_its_own_cluster_through_a_replacement(site, sele
     assert (site.run(f"-C staging {CHANGE}").code, site.run(f"-C prod {CHANGE}").code) == (4, 0)
 
 
+@pytest.mark.parametrize("init", ["cluster init", "shell initnewcluster", "shell metaformat -n -f"])
+@pytest.mark.parametrize("is_lost", [True, False])
+def test_a_new_cluster_warns_only_if_its_predecessor_was_lost(site, init, is_lost):
+    site.done("context add prod {a}")
+    site.done("metadata backup {work}/a.gz")
+    former = site.id_of("a")
+    if is_lost:
+        for path in (site.directory / "a").iterdir():
+            path.unlink()
+    else:
+        site.done(f"cluster nuke --confirm {former}")
+    err = site.done(init).err
+    assert (f"replaces {former}" in err) == ("metadata restore FILE" in err) == is_lost
+    assert "warning" not in site.done("cluster init").err
+    site.done(f"cluster nuke --confirm {site.id_of('a')}")
+    site.done("metadata restore {work}/a.gz --yes")
+    assert "warning" not in site.done(CHANGE).err
+    assert site.id_of("a") == former
+
+
 def test_a_context_follows_a_format_by_the_library(site):
     site.done("context add staging {a}")
     BlockingBookKeeperAdmin.format(BlockingBookKeeperAdmin.plan_cluster_removal(site.uris["a"]))

@@ -12,12 +12,14 @@ from bkctl.cli.app import CommandGroup
 from bkctl.cli.context import metadata_uri, metadata_uri_to_change, resolve_context
 from bkctl.cli.description import Description, emit_descriptions, emit_sentences, fields_of
 from bkctl.cli.event_loop import run
+from bkctl.cli.option_warnings import warn_ambiguous
 from bkctl.cli.options import global_options, is_dry_run
 from bkctl.cli.render import Column, emit
 from bkctl.cli.rows.options import has_row_options
 from bkctl.cli.shared.cluster_identity import identity_row
 from bkctl.cli.traits import CLUSTER_OPTIONS, Ignored, Traits
 from bkctl.config.contexts import Context, read_contexts
+from bkctl.config.instances import lineage_of, read_replacements
 from bkctl.errors import RefusedError
 from bkctl.runtime.advice import Command
 
@@ -226,5 +228,22 @@ def info() -> None:
 async def initialize_cluster(uri: str) -> dict[str, Any]:
     from bkctl.operations.metadata.new_cluster import create_cluster
 
+    lost = _undeleted_cluster()
     created = await create_cluster(uri)
-    return {**await identity_row(uri), "created": created}
+    row = {**await identity_row(uri), "created": created}
+    if created and lost not in ("", row["instance_id"]):
+        warn_ambiguous(
+            f"the new cluster replaces {lost}, which bkctl has not deleted; if the store has lost its data,"
+            " stop all bookies now, because Apache bookies delete the ledgers that it does not list; then"
+            f" run '{Command('cluster nuke')}' and '{Command('metadata restore FILE')}'",
+            asks=False,
+        )
+    return row
+
+
+def _undeleted_cluster() -> str:
+    """Return the id of the cluster that the context expects, or "" if it has none or bkctl has deleted it."""
+    from bkctl.cli.cluster_check import reached_instance_id
+
+    lineage = lineage_of(reached_instance_id())
+    return lineage[-1] if lineage and lineage[-1] not in read_replacements() else ""
