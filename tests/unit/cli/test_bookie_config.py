@@ -242,3 +242,11 @@ def test_a_reload_by_process_id_does_not_ignore_a_named_context(bkctl: Bkctl, tm
     bkctl("context", "add", "prod", f"sqlite://{tmp_path}/metadata.db", "--read-only")
     result = bkctl("bookie", "config", "reload", "--pid", str(os.getpid()), "--context", "prod")
     assert (result.code, "--pid selects the process" in result.err) == (2, True)
+
+
+@pytest.mark.parametrize(("line", "option"), [("", "-c"), ("bkctl.rightsFile={rights}", "--pid")])
+def test_set_suggests_a_reload_that_the_permissions_allow(bkctl, conf, line, option):
+    (rights := conf.with_name("rights")).write_text("role bookie: read, recover\n")
+    conf.write_text(f"{FILE}\n{line.format(rights=rights)}\n")
+    result = bkctl("bookie", "config", "set", "diskCheckInterval=5000", "-c", str(conf), "--yes")
+    assert f"bookie config reload {option} " in result.err

@@ -254,7 +254,9 @@ def set_(
     rows = [_change(key, value, before, after) for key, value in wanted.items()]
     emit("SettingChangeList", rows, _CHANGE_COLUMNS)
     if any(key in RELOADABLE for key in wanted):
-        note(f"to apply this to a running bookie, run: {Command('bookie config reload -c', conf)}")
+        # With -c, the command presents the bookie's certificate, which rarely has the permission.
+        selection = ("--pid", "PID") if after["bkctl.rightsFile"].value else ("-c", conf)
+        note(f"to apply this to a running bookie, run: {Command('bookie config reload', *selection)}")
     if others := [key for key in wanted if key not in RELOADABLE]:
         note(f"a running bookie applies {', '.join(others)} at its next start")
 
