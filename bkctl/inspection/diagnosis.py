@@ -245,7 +245,10 @@ def _entries(case: _Case) -> Iterator[DiagnosisFinding]:
             text = f"{_entries_text(entries, shown)} on no bookie that should have {_them(entries)}"
             yield DiagnosisFinding(DiagnosisCode.ENTRIES_LOST, text, named, entries, shown)
         elif not any(map(case.is_down, named)):
-            text = f"{_entries_text(entries, shown)} only on bookies that have lost data: {names(named)}"
+            text = (
+                f"{_entries_text(entries, shown)} only on bookies that have lost data, or that retain the "
+                f"ledger without serving it: {names(named)}"
+            )
             yield DiagnosisFinding(DiagnosisCode.ENTRIES_UNREACHABLE, text, named, entries, shown)
         else:
             text = (

@@ -93,7 +93,8 @@ def test_a_bookie_that_lost_its_data_is_not_taken_for_one_that_has_the_entries(
     run = deleted(bkctl, cluster, collected="ab")
     cluster["b"].limbo = True
     (step,) = items(bkctl, "undo", "apply", run, "--yes", code=7)
-    assert (step["state"], "only on bookies that have lost data: b" in step["reason"]) == ("stays", True)
+    assert step["state"] == "stays"
+    assert "have lost data, or that retain the ledger without serving it: b" in step["reason"]
 
 
 def test_an_open_ledger_stays_deleted_if_a_bookie_collects_it_between_two_requests(
