@@ -215,7 +215,7 @@ def check_metadata(facts: NetworkFacts, settings: BookieSettings) -> list[Check]
         return []
     subject = "metadata store"
     if facts.metadata_error:
-        fix = f"start it, or correct metadataServiceUri={settings.metadata_uri}"
+        fix = f"start it, or correct the credentials or metadataServiceUri={settings.metadata_uri}"
         return [Check(CheckArea.NET, "metadata", CheckState.PROBLEM, subject, facts.metadata_error, fix)]
     return [Check(CheckArea.NET, "metadata", CheckState.OK, subject, "it responds")]
 
