@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 
 from bkctl import __version__
 from bkctl.errors import BookKeeperError
+from bkctl.runtime.paths import path_exists
 from bkctl.security.credentials import proxy_of
 from bkctl.types import Address, BookieId
 
@@ -239,7 +240,7 @@ def _cpu_model() -> str | None:
 @cache
 def _commit() -> str | None:
     """Return the commit of the Git checkout, if the program runs from one."""
-    if not (_ROOT / ".git").exists():
+    if not path_exists(_ROOT / ".git"):
         return None
     with contextlib.suppress(OSError, subprocess.SubprocessError):
         command = ["git", "-C", str(_ROOT), "describe", "--always", "--dirty", "--abbrev=12", "--match", ""]

@@ -17,6 +17,7 @@ from bkctl.config.instances import Replacement, known_cluster, record_replacemen
 from bkctl.errors import BkctlError, ConflictError, MetadataUnreachableError, NotFoundError
 from bkctl.localcluster.state import ClusterState, directory_of, read_state
 from bkctl.runtime.advice import Command
+from bkctl.runtime.paths import path_exists
 
 
 def enter_context(uri: str) -> tuple[str, tuple[str, ...]]:
@@ -129,6 +130,6 @@ def _gone(context: Context) -> bool:
     if not context.metadata_uri.endswith("/metadata.db"):  # a user's own store, whose volume may be unmounted
         return False
     try:
-        return not directory_of(context.metadata_uri).exists()
+        return not path_exists(directory_of(context.metadata_uri))
     except NotFoundError:
         return False

@@ -9,6 +9,7 @@ from bkctl.errors import BadInputError
 from bkctl.formats import properties
 from bkctl.runtime import text as user_text
 from bkctl.runtime.files import replace_file
+from bkctl.runtime.paths import path_exists
 
 ALIASES = {"journalDirectory": "journalDirectories"}  # the alias is read if the key is not set
 
@@ -95,7 +96,7 @@ def read(path: Path) -> ConfigValues:
                 continue
             yield key.lower(), value, here
             included = file.parent / found.resolved(value, here)
-            if key.lower() == "include" or included.exists():
+            if key.lower() == "include" or path_exists(included):
                 yield from read_one(included, here, depth + 1)
 
     for key, value, where in read_one(path, "configuration"):
@@ -124,7 +125,7 @@ def set_values(
 
     `check` is that of `replace_file`. Raises BadInputError and OSError.
     """
-    data, mode = (read_data(file), file.stat().st_mode & 0o777) if file.exists() else (b"", 0o600)
+    data, mode = (read_data(file), file.stat().st_mode & 0o777) if path_exists(file) else (b"", 0o600)
     text = user_text.decode(data)
     try:
         for key, value in values.items():

@@ -15,6 +15,7 @@ from bkctl.doctor.conflicts import conflict, listeners
 from bkctl.errors import BadInputError
 from bkctl.formats.properties import INCLUDES
 from bkctl.runtime.advice import Command
+from bkctl.runtime.paths import is_regular_file
 
 _LISTS = {
     each.metadata["key"] for each in fields(BookieSettings) if each.metadata and type(each.default) is tuple
@@ -59,7 +60,7 @@ def _shared_ports(conf: Path, values: config_file.ConfigValues) -> Iterator[Chec
     files, hosted = {Path(each).resolve() for each in values.depths}, {}
     for path in sorted(conf.parent.glob(_HOSTED_FILES)):
         with suppress(BadInputError):  # the check of that file reports it
-            if path.is_file() and any(
+            if is_regular_file(path) and any(
                 Path(each).resolve() in files for each in config_file.read(path).depths
             ):
                 hosted[path.name] = load_bookie_settings(path, {})

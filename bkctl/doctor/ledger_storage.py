@@ -8,6 +8,7 @@ from bkctl.errors import BookieStartError, CorruptDataError
 from bkctl.formats.directory_label import PublishedLabels
 from bkctl.formats.directory_record import ServiceState
 from bkctl.runtime.advice import Command
+from bkctl.runtime.paths import is_directory, path_exists
 from bkctl.server.directories.startup import plan_start, without_offline
 from bkctl.storage.fs import OsFs
 from bkctl.storage.index import LEDGERS_NAME, LOCATIONS_NAME, check_offline
@@ -85,9 +86,9 @@ def check_indexes(settings: BookieSettings) -> list[Check]:
 
 def _obstacle(current: Path, index: Path) -> str:
     """Return why a bookie could not start on this directory, or "". Raises OSError."""
-    if (current / CHANGING_NAME).exists():
+    if path_exists(current / CHANGING_NAME):
         return f"a conversion of the index was interrupted; run '{Command('index convert')}' again"
-    if current.is_dir() and index.is_dir():
+    if is_directory(current) and is_directory(index):
         try:
             check_storage_class(current, index, OsFs())
         except BookieStartError as error:

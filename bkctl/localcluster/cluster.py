@@ -39,6 +39,7 @@ from bkctl.runtime import running_time
 from bkctl.runtime.advice import Command
 from bkctl.runtime.backoff import Backoff
 from bkctl.runtime.memory_limit import find_memory_limit
+from bkctl.runtime.paths import path_exists
 from bkctl.runtime.tasks import cancel, run_all
 from bkctl.security.child_process import ChildProcess, child_bkctl
 
@@ -91,7 +92,7 @@ class LocalBookie:
 
     @property
     def is_formatted(self) -> bool:
-        return (self.ledger_directory / "current" / "VERSION").exists()
+        return path_exists(self.ledger_directory / "current" / "VERSION")
 
     @property
     def was_started(self) -> bool:
@@ -234,7 +235,7 @@ class LocalCluster:
         """Raise BadInputError if a new cluster would be read-only. An existing one can still be read."""
         needed_mib = _RESERVE_MIB + _MIB_PER_BOOKIE * len(self.bookies)
         free_mib = shutil.disk_usage(self.directory).free >> 20
-        if free_mib < needed_mib and not (self.directory / "metadata.db").exists():
+        if free_mib < needed_mib and not path_exists(self.directory / "metadata.db"):
             raise BadInputError(
                 f"a local cluster needs {needed_mib:,} MiB in {self.directory}, but only {free_mib:,} MiB are"
                 " free; free some space, or use another disk, for example through TMPDIR"

@@ -22,6 +22,7 @@ from bkctl.errors import BkctlError, BookieStartError, ConflictError, NotFoundEr
 from bkctl.localcluster.state import ClusterState, ProcessIdentity
 from bkctl.runtime.advice import Command
 from bkctl.runtime.files import replace_file
+from bkctl.runtime.paths import is_directory, path_exists
 
 _POLL_S = 0.1
 
@@ -66,7 +67,7 @@ def require_supervisor(directory: Path, state: ClusterState) -> ProcessIdentity:
             )
         raise ConflictError(f"the local cluster is not running; start it: {start_command(directory)}")
     inbox = _inbox(directory, supervisor.pid)
-    if not state.ready or not inbox.is_dir():
+    if not state.ready or not is_directory(inbox):
         raise ConflictError(
             "the local cluster is still starting, or was started by an older bkctl; try again, or restart it"
         )
@@ -84,8 +85,8 @@ async def send_request(directory: Path, state: ClusterState, action: Action, num
     response = request.with_suffix(".response")
     replace_file(request, f"{action} {number}", sync=False)
     try:
-        while not response.exists():
-            if not (supervisor.running and inbox.is_dir()):
+        while not path_exists(response):
+            if not (supervisor.running and is_directory(inbox)):
                 raise ConflictError("the local cluster stopped before it completed the request")
             await asyncio.sleep(_POLL_S)
         result, _, message = response.read_text().partition(" ")

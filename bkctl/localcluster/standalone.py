@@ -18,6 +18,7 @@ from bkctl.config.bookie import BookieSettings
 from bkctl.errors import BadInputError, BookieExitCode, BookieStartError, MetadataStoreError
 from bkctl.formats.small_files import LOST_AND_FOUND
 from bkctl.runtime.files import replace_file
+from bkctl.runtime.paths import path_exists
 from bkctl.runtime.user_directories import user_directory
 
 BOOKIE_ID = "standalone"  # not HOST:PORT, so that it can restart on another port
@@ -65,7 +66,7 @@ class Standalone:
         }
         try:
             self.directory.mkdir(0o700, parents=True, exist_ok=True)
-            if not self.conf.exists():
+            if not path_exists(self.conf):
                 lines = "".join(f"{key}={value}\n" for key, value in settings.items())
                 replace_file(self.conf, f"# The settings of the standalone bookie.\n{lines}")
         except OSError as error:

@@ -9,6 +9,7 @@ from bkctl.localcluster.state import bookie_directory, directory_of, read_state
 from bkctl.monitoring.advice import StoppedBookies
 from bkctl.runtime.advice import Command
 from bkctl.runtime.connection_errors import names
+from bkctl.runtime.paths import is_directory
 
 
 def find_stopped(uri: str, unavailable: Collection[str]) -> StoppedBookies | None:
@@ -20,7 +21,7 @@ def find_stopped(uri: str, unavailable: Collection[str]) -> StoppedBookies | Non
         return None
     standalone = Standalone.of_user()
     if uri == standalone.metadata_uri:
-        if BOOKIE_ID not in unavailable or not standalone.ledger_directory.is_dir():
+        if BOOKIE_ID not in unavailable or not is_directory(standalone.ledger_directory):
             return None
         command = Command("bookie start --standalone")
         return StoppedBookies((BOOKIE_ID,), "the standalone bookie is stopped", command)
@@ -34,7 +35,7 @@ def find_stopped(uri: str, unavailable: Collection[str]) -> StoppedBookies | Non
         for number, bookie in enumerate(state.bookies, 1)
         if bookie.bookie_id in unavailable
         and not (bookie.process is not None and bookie.process.running)
-        and bookie_directory(directory, number).is_dir()
+        and is_directory(bookie_directory(directory, number))
     )
     if not stopped or state.metadata_uri != uri:
         return None

@@ -12,6 +12,7 @@ from pathlib import Path
 
 from bkctl.runtime.advice import Command
 from bkctl.runtime.files import replace_file
+from bkctl.runtime.paths import path_exists
 
 _BOOKIE_CONF = "bookie.conf"
 _CLIENT_CONF = "client.conf"
@@ -34,7 +35,7 @@ def secure(directory: Path) -> None:
     ca_directory = CaDirectory(directory / "certificates", datetime.now(UTC))
     ca_directory.ensure_certificate("bookie", ["localhost", "127.0.0.1"], "bookie")
     ca_directory.ensure_certificate("operator", role="operators")
-    if not (directory / "rights").exists():
+    if not path_exists(directory / "rights"):
         replace_file(directory / "rights", _PERMISSIONS)
     tls = {
         "tlsProviderFactoryClass": "org.apache.bookkeeper.tls.TLSContextFactory",
@@ -60,13 +61,13 @@ def secure(directory: Path) -> None:
 def bookie_conf(directory: Path) -> Path | None:
     """Return the bookies' configuration file, or None if the cluster is not secured."""
     path = directory / _BOOKIE_CONF
-    return path if path.exists() else None
+    return path if path_exists(path) else None
 
 
 def client_conf(directory: Path) -> str:
     """Return the client's configuration file, or an empty string if the cluster is not secured."""
     path = directory / _CLIENT_CONF
-    return str(path) if path.exists() else ""
+    return str(path) if path_exists(path) else ""
 
 
 def how_to_use(directory: Path) -> list[str]:

@@ -25,6 +25,7 @@ from bkctl.metadata.ledgers import LedgerManager
 from bkctl.metadata.migration import PulsarMigration
 from bkctl.metadata.migration_guard import MigrationGuard, guard_of, reading_ahead
 from bkctl.metadata.shard_check import ShardCheck
+from bkctl.runtime.paths import path_exists
 from bkctl.security.credentials import process_access
 
 if TYPE_CHECKING:
@@ -200,7 +201,7 @@ def _driver_tree(
         case Driver.SQLITE:
             from bkctl.metadata.drivers.sqlite import SqliteTree
 
-            if not create and not Path(uri.path).exists():
+            if not create and not path_exists(Path(uri.path)):
                 raise NoClusterError(f"no metadata store at {uri.path}; {INIT_OR_RESTORE}")
             return SqliteTree(uri.path, session_timeout_ms=session_timeout_ms, create=create)
         case Driver.ZOOKEEPER:

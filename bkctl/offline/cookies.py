@@ -13,6 +13,7 @@ from bkctl.errors import CorruptDataError, NotFoundError
 from bkctl.formats import cookie as cookie_format
 from bkctl.formats.cookie import Cookie, format_field
 from bkctl.runtime.advice import Command
+from bkctl.runtime.paths import is_directory
 
 VERSION_NAME = "VERSION"
 
@@ -33,7 +34,7 @@ def read_version(directory: Path) -> tuple[Cookie, bytes]:
 def version_path(directory: Path) -> Path:
     """Return the path of the VERSION file, which is in `current` if that exists."""
     current = directory / "current"
-    return (current if current.is_dir() else directory) / VERSION_NAME
+    return (current if is_directory(current) else directory) / VERSION_NAME
 
 
 def read_version_bytes(path: Path) -> bytes:
@@ -42,7 +43,7 @@ def read_version_bytes(path: Path) -> bytes:
         with path.open("rb") as file:
             return file.read(cookie_format.MAX_COOKIE_BYTES + 1)
     except FileNotFoundError, NotADirectoryError:
-        what = "no VERSION in" if path.parent.is_dir() else "no directory"
+        what = "no VERSION in" if is_directory(path.parent) else "no directory"
         raise NotFoundError(f"{what} {path.parent}; specify a directory that a bookie has written") from None
 
 
@@ -79,7 +80,7 @@ def version_source(name: str) -> CookieSource:
     try:
         return CookieSource(read_version(Path(name))[0])
     except NotFoundError:
-        there = Path(name).is_dir()
+        there = is_directory(Path(name))
         return CookieSource(problem="no VERSION" if there else "no directory", absent=True)
     except CorruptDataError as error:
         return CookieSource(problem=f"cannot be read: {error}")

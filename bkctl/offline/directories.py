@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 
 from bkctl.errors import NotFoundError
 from bkctl.runtime.file_locks import lock_holder
+from bkctl.runtime.paths import is_directory
 
 if TYPE_CHECKING:
     from bkctl.formats.directory_record import DirectoryRecord
@@ -72,9 +73,9 @@ class BookieDirectories:
 
 def _current(name: str) -> Path:
     path = Path(name)
-    if path.name != CURRENT and (path / CURRENT).is_dir():
+    if path.name != CURRENT and is_directory(path / CURRENT):
         path /= CURRENT
-    if not path.is_dir():
+    if not is_directory(path):
         raise NotFoundError(f"no bookie directory {path.absolute()}; specify one that a bookie has written")
     return path.resolve()
 

@@ -11,12 +11,13 @@ from pathlib import Path
 
 from bkctl.errors import RefusedError
 from bkctl.formats.small_files import LOST_AND_FOUND
+from bkctl.runtime.paths import is_directory, path_exists
 
 
 def has_content(directory: Path) -> bool:
     """Return whether the directory contains anything but an empty `current`. Raises OSError."""
-    return directory.exists() and any(
-        any(child.iterdir()) if child.name == "current" and child.is_dir() else True
+    return path_exists(directory) and any(
+        any(child.iterdir()) if child.name == "current" and is_directory(child) else True
         for child in directory.iterdir()
         if child.name != LOST_AND_FOUND
     )

@@ -21,6 +21,7 @@ from bkctl.formats import index as db_format
 from bkctl.formats import index_file as idx_format
 from bkctl.formats.index import LedgerData
 from bkctl.offline.directories import BookieDirectories
+from bkctl.runtime.paths import is_directory, path_exists
 
 if TYPE_CHECKING:
     from bkctl.storage.index import LocationsIndex
@@ -89,11 +90,11 @@ def find_indexes(directories: BookieDirectories) -> list[Index]:
     bare: list[tuple[Path, Path]] = []
     for position, directory in enumerate(directories.indexes):
         here: list[Index] = []
-        if any((directory / name).is_dir() for name in ("ledgers", "locations")):
+        if any(is_directory(directory / name) for name in ("ledgers", "locations")):
             here.append(DbIndex(directory, directories.ledgers[position]))
         if next(index_files(directory), None) is not None:
             here.append(IdxIndex(directory, directories.ledgers))
-        if not here and not (directory / "VERSION").exists():
+        if not here and not path_exists(directory / "VERSION"):
             raise NotFoundError(f"{directory} does not belong to a bookie: it has no index and no VERSION")
         if not here:
             bare.append((directory, directories.ledgers[position]))
@@ -349,7 +350,7 @@ def index_files(directory: Path, *, moved: bool = False) -> Iterator[tuple[int, 
 
 def _directories(parent: Path) -> list[Path]:
     names = (name for name in _names(parent) if _HEX_DIRECTORY.fullmatch(name))
-    return [parent / name for name in names if (parent / name).is_dir()]
+    return [parent / name for name in names if is_directory(parent / name)]
 
 
 def _files(directory: Path) -> list[Path]:

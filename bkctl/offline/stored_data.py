@@ -12,6 +12,7 @@ from bkctl.formats.bookie_history import GenerationRecord
 from bkctl.formats.small_files import LOST_AND_FOUND
 from bkctl.offline import entry_logs, journals
 from bkctl.offline.cookies import version_source
+from bkctl.runtime.paths import is_regular_file
 from bkctl.storage.fs import OsFs
 from bkctl.storage.gc.log_usage import trusted_ledgers_map
 from bkctl.types import BookieId
@@ -62,7 +63,7 @@ def _examine_file(data: StoredData, file: Path) -> None:
     if file.name == bookie_history.RETAINED_NAME:
         data.may_retain_ledgers |= _may_list_ledgers(file)
     with suppress(*_UNREADABLE):
-        if file.parent.name != "current" or not file.is_file():
+        if file.parent.name != "current" or not is_regular_file(file):
             return
         if file.name == bookie_history.GENERATION_NAME:
             data.generations.append(bookie_history.decode_record(_read_history(file)))

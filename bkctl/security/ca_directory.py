@@ -22,6 +22,7 @@ from cryptography import x509
 from bkctl.errors import BadInputError
 from bkctl.runtime.advice import PROGRAM
 from bkctl.runtime.files import replace_file
+from bkctl.runtime.paths import path_exists
 from bkctl.security.ca import CertificateAuthority, check_names
 
 _RENEWED_BEFORE = timedelta(days=30)
@@ -95,9 +96,9 @@ class CaDirectory:
 
     def _own_authority(self) -> CertificateAuthority:
         key = self.path / "authority-key.pem"
-        if key.exists() and self.trusted.exists():
+        if path_exists(key) and path_exists(self.trusted):
             return CertificateAuthority.read(self.trusted.read_bytes(), key.read_bytes(), str(self.path))
-        if self.trusted.exists():
+        if path_exists(self.trusted):
             raise BadInputError(
                 f"{key} is missing: issue certificates in the directory where the CA was created"
             )
@@ -108,7 +109,7 @@ class CaDirectory:
 
     def _own_password(self) -> str:
         file = self.path / "password"
-        if not file.exists():
+        if not path_exists(file):
             password = secrets.token_urlsafe(24)
             replace_file(self.path / "trust.p12", self._authority.trust_store(password), 0o644)
             replace_file(file, password.encode())  # no newline, which Java would read as part of the password

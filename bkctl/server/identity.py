@@ -29,6 +29,7 @@ from bkctl.metadata.store import MetadataStore
 from bkctl.runtime.advice import Command
 from bkctl.runtime.connection_errors import reason
 from bkctl.runtime.file_locks import lock_holder
+from bkctl.runtime.paths import is_directory, path_exists
 from bkctl.server.advertised_address import UnresolvedHostError, detect_host, ip_of, listening_ip
 from bkctl.server.mounts import require_mounted
 from bkctl.storage.fs import Fs, write_file
@@ -151,7 +152,7 @@ def _usable_currents(directories: Sequence[str]) -> list[Path]:
     currents = [Path(directory, "current") for directory in directories]
     for directory, current in zip(directories, currents, strict=True):
         with _using(directory):
-            if current.is_dir():
+            if is_directory(current):
                 if not os.access(current, os.R_OK | os.W_OK | os.X_OK):
                     raise BookieStartError(f"{current} cannot be read and written: check its owner and mode")
             elif any(name.endswith(_OLD_LAYOUT) for name in _list(Path(directory))):
@@ -176,7 +177,7 @@ def _using(directory: Path | str) -> Iterator[None]:
 
 
 def _nearest_existing(path: Path) -> Path:
-    return next(filter(Path.exists, (path, *path.parents)))
+    return next(filter(path_exists, (path, *path.parents)))
 
 
 def _list(directory: Path) -> set[str]:
@@ -234,7 +235,7 @@ def lock_directories(settings: BookieSettings) -> Iterator[DirectoryLocks]:
     currents = _usable_currents([*settings.journal_directories, *settings.ledger_directories])
     check_separate_disks(settings)
     with contextlib.closing(DirectoryLocks()) as locks:
-        locks.acquire_all(filter(Path.is_dir, currents))
+        locks.acquire_all(filter(is_directory, currents))
         yield locks
 
 
@@ -371,7 +372,7 @@ def is_bare(current: Path) -> bool:
 def is_stamped(current: Path, master: Cookie) -> bool:
     """Return whether the directory has this bookie's cookie. Raises BookieStartError for another one."""
     version = current / _VERSION
-    if (current / UNCHECKED).exists() or not version.exists():
+    if path_exists(current / UNCHECKED) or not path_exists(version):
         return False
     try:
         on_disk = cookie_format.decode(version.read_bytes())

@@ -1,4 +1,4 @@
-"""Only `bkctl.runtime` implements a back-off and a bounded concurrent map."""
+"""Only `bkctl.runtime` implements a back-off, a bounded concurrent map, and checks of paths."""
 
 import ast
 import re
@@ -55,6 +55,12 @@ def test_no_other_module_doubles_a_delay_or_bounds_its_own_tasks() -> None:
         for each in _implementations(path.read_text())
     }
     assert found == _ALLOWED, "use bkctl.runtime.backoff or bkctl.runtime.tasks"
+
+
+def test_no_module_takes_an_error_for_a_missing_path() -> None:
+    lenient = re.compile(r"\.(exists|is_dir|is_file)\(\)|\bPath\.(exists|is_dir|is_file)\b")
+    found = [str(path) for path in _PACKAGE.rglob("*.py") if lenient.search(path.read_text())]
+    assert not found, "use bkctl.runtime.paths"
 
 
 @pytest.mark.parametrize(

@@ -23,6 +23,7 @@ from bkctl.cli.shared.symbols import status_symbol
 from bkctl.doctor.check import Check, CheckArea, CheckState
 from bkctl.errors import BadInputError, BkctlError, BookieStartError, NotFoundError
 from bkctl.operations.bookies.control import resolve_own_bookie_id
+from bkctl.runtime.paths import is_regular_file
 from bkctl.runtime.text import count_of, one_line, strip_bookie_prefix
 from bkctl.types import BookieId
 
@@ -108,7 +109,7 @@ def doctor(
 
 def _check_readable(conf: Path | None) -> None:
     """Raise BadInputError for a missing file, which is a usage error and not a finding."""
-    if conf is not None and not conf.is_file():
+    if conf is not None and not is_regular_file(conf):
         raise BadInputError(f"configuration {conf}: no such file; give a readable file with -c")
 
 

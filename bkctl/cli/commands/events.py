@@ -19,6 +19,7 @@ from bkctl.cli.standard_input import InputFile
 from bkctl.cli.traits import CLUSTER_OPTIONS, Ignored, Traits
 from bkctl.errors import BadInputError, MetadataStoreError
 from bkctl.filters.quantities import parse_since
+from bkctl.runtime.paths import is_regular_file
 from bkctl.runtime.text import count_of
 from bkctl.runtime.timestamps import iso_time, now_ms
 
@@ -93,7 +94,7 @@ def events(
     since_ms = None if text is None else parse_since(text, time_ms)
     writer = RowWriter("EventList", _COLUMNS, global_options(), stream=sys.stdout, empty="no events")
     if replay is not None:
-        if follow or not replay.is_file():
+        if follow or not is_regular_file(replay):
             raise BadInputError(
                 "--follow and --replay exclude each other" if follow else f"no recording at {replay}"
             )

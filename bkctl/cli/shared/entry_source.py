@@ -14,6 +14,7 @@ from bkctl.formats.frame import FRAME_BYTES_MAX
 from bkctl.operations.ledgers.framing import EntrySplitter, Framing, LengthPrefixSplitter, LineSplitter
 from bkctl.operations.ledgers.unterminated_lines import UnterminatedLines
 from bkctl.runtime.advice import Command
+from bkctl.runtime.paths import is_directory
 
 _ADD_BYTES = 128  # the maximum overhead of an add request
 
@@ -83,9 +84,9 @@ class EntrySource:
                 size = path.stat().st_size
             except OSError as error:
                 raise BadInputError(f"cannot read {path}: {error.strerror}") from error
-            if path.is_dir() or not os.access(path, os.R_OK):
+            if is_directory(path) or not os.access(path, os.R_OK):
                 raise BadInputError(
-                    f"cannot read {path}: {'it is a directory' if path.is_dir() else 'denied'}"
+                    f"cannot read {path}: {'it is a directory' if is_directory(path) else 'denied'}"
                 )
             self._check_size(path, size)
 

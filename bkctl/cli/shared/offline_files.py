@@ -18,6 +18,7 @@ from bkctl.cli.arguments import parse_ledger_id, parse_ledger_range, read_passwo
 from bkctl.cli.render import Column, Row
 from bkctl.cli.shared.bookie_options import LocalBookie, warn_directory_users
 from bkctl.errors import BadInputError, CorruptDataError, NotFoundError
+from bkctl.runtime.paths import path_exists
 
 if TYPE_CHECKING:
     from bkctl.offline.corruption import Corruption
@@ -90,7 +91,7 @@ def find_file(text: str, suffix: str, directories: Sequence[Path] | None, option
     Raises NotFoundError, and BadInputError if no directory is given or several contain the id.
     """
     is_name = re.fullmatch(rf"[0-9a-f]{{1,16}}\.{suffix}", text) is not None
-    if is_name and directories is not None and not Path(text).exists():
+    if is_name and directories is not None and not path_exists(Path(text)):
         number = int(text.removesuffix(f".{suffix}"), 16)
     elif re.fullmatch(r"[0-9]{1,20}", text):
         number = int(text)
@@ -103,7 +104,7 @@ def find_file(text: str, suffix: str, directories: Sequence[Path] | None, option
         raise BadInputError(
             f"'{text}' is the id of {name}; add {option} DIR or -c FILE, or name it by its path"
         )
-    found = [directory / name for directory in directories if (directory / name).exists()]
+    found = [directory / name for directory in directories if path_exists(directory / name)]
     if not found:
         raise NotFoundError(f"no {name} (id {number}) in {', '.join(map(str, directories))}")
     if len(found) > 1:

@@ -31,6 +31,7 @@ from bkctl.errors import (
     WrongClusterError,
 )
 from bkctl.runtime.files import sync_directory
+from bkctl.runtime.paths import is_directory, path_exists
 from bkctl.runtime.timestamps import now_ms
 
 SCHEMA = 1
@@ -112,11 +113,11 @@ class Database:
         self.caller: Caller | None = None
         self._busy_timeout_ms = busy_timeout_ms
         self._locked_since_s: float | None = None  # the first failed attempt since the last write
-        if create and not path.exists():
+        if create and not path_exists(path):
             with self._translating_errors(CorruptDataError):
                 self._create()
         self._inode, self._size_bytes = self._stat(MetadataUnreachableError)
-        if path.is_dir():
+        if is_directory(path):
             raise BadInputError(f"{path}: a directory, not a metadata database")
         if self._size_bytes == 0:
             raise CorruptDataError(f"{path}: not a metadata database: the file is empty")
@@ -294,7 +295,7 @@ class Database:
         except OSError as exc:
             if exc.errno not in (errno.EPERM, errno.EOPNOTSUPP, errno.ENOSYS):  # hard links are not supported
                 raise
-            if self.path.exists():
+            if path_exists(self.path):
                 return False
             draft.rename(self.path)
         return True

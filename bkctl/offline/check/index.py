@@ -18,6 +18,7 @@ from bkctl.errors import CorruptDataError
 from bkctl.formats import entry_log as log_format
 from bkctl.formats.index import LEDGER_KEY_BYTES, ledger_key
 from bkctl.offline.indexes import RECORD, Index, Locations, entry_of
+from bkctl.runtime.paths import path_exists
 from bkctl.runtime.text import count_of
 from bkctl.storage.fs import Fs
 
@@ -249,7 +250,7 @@ def _log_path(index: Index, log_id: int) -> Path | None:
     if log_id < 0:
         return None
     paths = (directory / log_format.file_name(log_id) for directory in index.log_directories)
-    return next((path for path in paths if path.exists()), None)
+    return next((path for path in paths if path_exists(path)), None)
 
 
 class _LastEntries:

@@ -27,6 +27,7 @@ from bkctl.formats.cookie import Cookie, split_directories
 from bkctl.offline.cookies import VERSION_NAME, read_version
 from bkctl.offline.directories import CURRENT, BookieDirectories
 from bkctl.offline.indexes import find_indexes
+from bkctl.runtime.paths import is_directory, path_exists
 from bkctl.storage.fs import OsFs, write_atomically
 from bkctl.storage.journal.files import read_last_marks, replay
 
@@ -115,7 +116,7 @@ def apply(expansion: Expansion, settings: BookieSettings, stamp: str) -> list[Pa
             continue
         fs.mkdir(current)
         version = current / VERSION_NAME
-        if version.exists():
+        if path_exists(version):
             backup = current / f"{VERSION_NAME}.BACKUP-{stamp}"
             shutil.copyfile(version, backup)
             backups.append(backup)
@@ -163,7 +164,7 @@ def _check_grown(new: Cookie, old: Cookie, where: str) -> None:
 
 def _check_empty(current: Path) -> None:
     for directory in (current.parent, current):
-        if directory.is_dir():
+        if is_directory(directory):
             found = [
                 name for name in os.listdir(directory) if name not in (CURRENT, _NEW_VERSION, "lost+found")
             ]

@@ -28,6 +28,7 @@ from bkctl.offline.directories import BookieDirectories
 from bkctl.offline.entry_logs import entries, log_files
 from bkctl.offline.indexes import index_file_ledger
 from bkctl.offline.repair.index_conversion import IdxTarget, LocationBatches, Progress, idx_locations
+from bkctl.runtime.paths import path_exists
 from bkctl.storage.fs import Fs, sync_file
 
 _REPORTED_ENTRIES = 4096
@@ -101,7 +102,7 @@ def rebuild(
             )
             written = new / idx_format.index_file_path(ledger.ledger_id)
             sync_file(written, fs)
-            if ledger.old.exists():
+            if path_exists(ledger.old):
                 ledger.backup = ledger.old.with_name(f"{ledger.old.name}.BACKUP-{stamp}")
                 fs.link(ledger.old, ledger.backup)
             fs.rename(written, ledger.old)
@@ -113,7 +114,7 @@ def rebuild(
 def _file_of(directories: BookieDirectories, ledger_id: int) -> Path:
     """Return the ledger's first `.idx` file in upstream's search order, or else the path for a new one."""
     paths = [index / idx_format.index_file_path(ledger_id) for index in directories.indexes]
-    return next((path for path in paths if path.exists()), paths[ledger_id % len(paths)])
+    return next((path for path in paths if path_exists(path)), paths[ledger_id % len(paths)])
 
 
 def _state(ledger: FoundLedger, master_key: bytes | None) -> LedgerData:

@@ -22,6 +22,7 @@ from datetime import datetime
 from pathlib import Path
 
 from bkctl.errors import RefusedError
+from bkctl.runtime.paths import is_directory
 from bkctl.storage.fs import Fs, sync_file
 
 _BACKUP_SUFFIXES = {"ledgers": "PREV", "locations": "BACKUP"}  # upstream's names
@@ -39,7 +40,7 @@ def timestamp() -> str:
 
 def required_space(current: Path, guess_bytes: int) -> int:
     """Estimate the space needed to rebuild `current`, assuming at least `guess_bytes` of data."""
-    old_bytes = sum(path.stat().st_size for path in current.iterdir()) if current.is_dir() else 0
+    old_bytes = sum(path.stat().st_size for path in current.iterdir()) if is_directory(current) else 0
     return max(old_bytes, guess_bytes) * 3 // 2 + _FREE_BYTES_MIN  # 50% extra for RocksDB's compactions
 
 

@@ -7,6 +7,7 @@ from pathlib import Path
 from bkctl.formats.small_files import LOST_AND_FOUND
 from bkctl.offline.cookies import VERSION_NAME
 from bkctl.offline.directories import CURRENT, BookieDirectories
+from bkctl.runtime.paths import path_exists
 from bkctl.storage.fs import OsFs
 from bkctl.storage.unchecked import mark_unchecked
 
@@ -31,5 +32,5 @@ def admit_if_new(current: Path) -> None:
     The cookie itself is not copied, because the lost index alone knew the fences of ledgers without entries.
     Raises OSError.
     """
-    if not (current / VERSION_NAME).exists():
+    if not path_exists(current / VERSION_NAME):
         mark_unchecked(OsFs(), [current])

@@ -26,6 +26,7 @@ from bkctl.formats.small_files import ZERO_MARK, LogMark
 from bkctl.offline.directories import BookieDirectories
 from bkctl.offline.indexes import DbIndex
 from bkctl.offline.journals import last_marks
+from bkctl.runtime.paths import is_directory
 from bkctl.storage.fs import Fs, read_file, write_file
 from bkctl.storage.index import LEDGERS_NAME, LOCATIONS_NAME, LocationsIndex, open_locations_offline
 from bkctl.storage.journal.files import journal_ids, scan_untorn, write_last_mark
@@ -103,12 +104,12 @@ def _stored(directories: BookieDirectories) -> Iterator[_Stored]:
         locations: list[LocationsIndex | None] = []
         for index, logs in zip(directories.indexes, directories.ledgers, strict=True):
             found: set[int] = set()
-            if (index / LEDGERS_NAME).is_dir():
+            if is_directory(index / LEDGERS_NAME):
                 found = {
                     ledger_id for ledger_id, _ in DbIndex(index, logs).ledgers() if ledger_id is not None
                 }
             known.append(found)
-            there = (index / LOCATIONS_NAME).is_dir()
+            there = is_directory(index / LOCATIONS_NAME)
             locations.append(opened.enter_context(open_locations_offline(index)) if there else None)
         yield _Stored(known, locations)
 

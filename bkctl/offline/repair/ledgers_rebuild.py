@@ -39,6 +39,7 @@ from bkctl.offline.files import open_read_only
 from bkctl.offline.journals import JournalFile
 from bkctl.offline.repair.index_swap import IndexSwap
 from bkctl.offline.repair.limbo import require_integrity_check
+from bkctl.runtime.paths import is_directory
 from bkctl.storage.fs import Fs
 from bkctl.storage.index import (
     ENTRY_LOG_METADATA_NAME,
@@ -240,14 +241,14 @@ class LedgersRebuilder:
 
 def _delete_usage_cache(cache: Path) -> None:
     """Delete the metadata cache, so that the next garbage collection reads the logs. Raises OSError."""
-    if cache.is_dir():
+    if is_directory(cache):
         shutil.rmtree(cache)
 
 
 def read_old_ledgers(index_directory: Path) -> OldLedgers:
     """Read as much of the old index as possible, recording errors instead of raising them."""
     old = OldLedgers()
-    if not (index_directory / LEDGERS_NAME).is_dir():
+    if not is_directory(index_directory / LEDGERS_NAME):
         old.problem = "there is none"
         return old
     try:

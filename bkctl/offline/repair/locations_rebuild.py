@@ -26,6 +26,7 @@ from bkctl.offline.indexes import DbIndex
 from bkctl.offline.repair.index_swap import IndexSwap
 from bkctl.offline.repair.limbo import put_in_limbo, require_integrity_check
 from bkctl.runtime.advice import Command
+from bkctl.runtime.paths import path_exists
 from bkctl.storage.fs import Fs
 from bkctl.storage.index import (
     LOCATIONS_NAME,
@@ -134,7 +135,7 @@ class LocationsRebuilder:
             try:
                 self._read_logs(locations)
                 locations.sync()
-                if current.exists():
+                if path_exists(current):
                     self._compare(locations)
                 else:
                     self.report.not_compared = "there is none"

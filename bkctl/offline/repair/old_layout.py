@@ -23,6 +23,7 @@ from bkctl.errors import ConflictError
 from bkctl.offline.cookies import VERSION_NAME
 from bkctl.offline.directories import CURRENT
 from bkctl.runtime.advice import Command
+from bkctl.runtime.paths import is_directory, is_regular_file, path_exists
 from bkctl.storage.fs import Fs, sync_file, write_file
 
 _NEVER_CHANGED = (".txn", ".log")
@@ -37,16 +38,16 @@ def old_files(directory: Path) -> list[Path]:
 
 
 def _files(directory: Path) -> Iterator[Path]:
-    for path in directory.iterdir() if directory.is_dir() else ():
-        if path.is_dir() and _DIRECTORY.fullmatch(path.name):
+    for path in directory.iterdir() if is_directory(directory) else ():
+        if is_directory(path) and _DIRECTORY.fullmatch(path.name):
             yield from _files(path)
-        elif path.is_file() and _FILE.fullmatch(path.name):
+        elif is_regular_file(path) and _FILE.fullmatch(path.name):
             yield path
 
 
 def is_current(directory: Path) -> bool:
     """Return whether the directory has been upgraded to the current layout."""
-    return (directory / CURRENT / VERSION_NAME).exists()
+    return path_exists(directory / CURRENT / VERSION_NAME)
 
 
 def upgrade(directory: Path, cookie: bytes, stamp: str, fs: Fs) -> int:
@@ -55,7 +56,7 @@ def upgrade(directory: Path, cookie: bytes, stamp: str, fs: Fs) -> int:
     Raises ConflictError if `current` exists with other content, or OSError.
     """
     current = directory / CURRENT
-    if current.is_dir() and fs.listdir(current):
+    if is_directory(current) and fs.listdir(current):
         raise ConflictError(
             f"{current} has files but no {VERSION_NAME}; move them away if they are not needed"
         )
@@ -72,7 +73,7 @@ def upgrade(directory: Path, cookie: bytes, stamp: str, fs: Fs) -> int:
             shutil.copyfile(directory / path, new / path)
             sync_file(new / path, fs)
     write_file(fs, new / VERSION_NAME, cookie, sync=True)
-    for parent in [path for path in new.rglob("*") if path.is_dir()]:
+    for parent in [path for path in new.rglob("*") if is_directory(path)]:
         fs.fsync_dir(parent)
     fs.fsync_dir(new)
     fs.rename(new, current)
@@ -111,7 +112,7 @@ def newer_files(directory: Path) -> int:
 
 def roll_back(directory: Path, stamp: str, fs: Fs) -> None:
     """Delete `current`, if there is one. Raises OSError."""
-    if (directory / CURRENT).is_dir():
+    if is_directory(directory / CURRENT):
         fs.rename(directory / CURRENT, directory / f"{_GONE}{stamp}")
         fs.fsync_dir(directory)
     _delete(directory, _GONE, fs)

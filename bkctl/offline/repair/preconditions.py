@@ -19,6 +19,7 @@ from bkctl.formats.directory_record import ServiceState
 from bkctl.offline.cookies import read_version
 from bkctl.offline.directories import CURRENT, BookieDirectories
 from bkctl.runtime.advice import Command
+from bkctl.runtime.paths import path_exists
 
 _DATABASES = ("ledgers", "locations")
 
@@ -71,7 +72,7 @@ def locked(currents: Iterable[Path], *, databases: Iterable[Path] = ()) -> Itera
             _lock(held, directory, os.O_RDONLY, fcntl.flock)
         for directory in databases:
             for path in (directory / name / "LOCK" for name in _DATABASES):
-                if path.exists():
+                if path_exists(path):
                     _lock(held, path, os.O_RDWR, fcntl.lockf)
         yield
 
@@ -132,7 +133,7 @@ def check_cookie(cookie: Cookie, directories: BookieDirectories, *, journals: bo
 
 def _compare(kind: str, option: str, known: Sequence[str], given: Sequence[Path]) -> None:
     here = [Path(name).resolve() for name in known]
-    moved = not any(path.exists() for path in here)
+    moved = not any(path_exists(path) for path in here)
     if len(here) != len(given) or (not moved and here != [path.parent for path in given]):
         raise BadInputError(
             f"the bookie's {kind} directories are {', '.join(known)}: specify all of them in this order with"

@@ -23,6 +23,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 
 from bkctl.offline.cookies import VERSION_NAME
+from bkctl.runtime.paths import is_directory, path_exists
 from bkctl.storage.fs import Fs, read_file, sync_file, write_file
 from bkctl.storage.storage_class import CHANGING_NAME
 
@@ -89,7 +90,7 @@ class StagedChange:
 
 def interrupted(currents: Sequence[Path]) -> bool:
     """Return whether a committed change of these directories still has to be finished."""
-    return (currents[0] / CHANGING_NAME).exists()
+    return path_exists(currents[0] / CHANGING_NAME)
 
 
 def finish(currents: Sequence[Path], fs: Fs) -> list[Path]:
@@ -162,7 +163,7 @@ def _tree(directory: Path) -> Iterator[Path]:
 
 
 def _force(path: Path, fs: Fs) -> None:
-    if path.is_dir():
+    if is_directory(path):
         fs.fsync_dir(path)
     else:
         sync_file(path, fs)

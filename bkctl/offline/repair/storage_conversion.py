@@ -34,6 +34,7 @@ from bkctl.offline.repair.log_moves import gather, last_log_id, link, misplaced_
 from bkctl.offline.repair.preconditions import check_all_directories_given, check_cookie
 from bkctl.offline.repair.staged_change import StagedChange
 from bkctl.runtime.advice import Command
+from bkctl.runtime.paths import is_directory
 from bkctl.storage.fs import Fs
 from bkctl.storage.index import ENTRY_LOG_METADATA_NAME, LEDGERS_NAME, LOCATIONS_NAME
 from bkctl.storage.journal.files import replay
@@ -105,7 +106,7 @@ def _kind(directories: BookieDirectories, fs: Fs) -> str:
     databases = [
         DbIndex(index, logs)
         for index, logs in zip(directories.indexes, directories.ledgers, strict=True)
-        if any((index / name).is_dir() for name in _DATABASES)
+        if any(is_directory(index / name) for name in _DATABASES)
     ]
     file = next((path for index in directories.indexes for _, path in _any_files(index)), None)
     if file is None and databases:
@@ -229,4 +230,4 @@ def _to_databases(
 def _file_directories(index: Path) -> list[str]:
     """Return the names of the subdirectories that hold `.idx` files."""
     names = (f"{number:x}" for number in range(0x100))
-    return [name for name in names if (index / name).is_dir()]
+    return [name for name in names if is_directory(index / name)]

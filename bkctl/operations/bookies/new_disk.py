@@ -18,6 +18,7 @@ from bkctl.formats.cookie import Cookie
 from bkctl.offline.directories import CURRENT
 from bkctl.offline.repair.expansion import index_directories, ledger_directories
 from bkctl.runtime.advice import Command
+from bkctl.runtime.paths import is_regular_file, path_exists
 from bkctl.runtime.text import format_bytes
 from bkctl.server.mounts import mounted_points
 
@@ -64,12 +65,12 @@ def _move(old: str, new: str) -> Iterator[str]:
 
 def _second_bookie(settings: BookieSettings, old_count: int, conf: Path) -> Iterator[str]:
     ports, taken = _ports(settings), set(_ports(settings).values())
-    for other in filter(Path.is_file, conf.parent.glob("bookie-*.conf")):
+    for other in filter(is_regular_file, conf.parent.glob("bookie-*.conf")):
         with suppress(BadInputError):  # no bookie starts with that file
             taken.update(_ports(load_bookie_settings(other, {})).values())
     steps = (step for step in count(1) if taken.isdisjoint(port + step for port in ports.values()))
     files = ((step, conf.with_name(f"bookie-{settings.port + step}.conf")) for step in steps)
-    step, second = next((step, file) for step, file in files if not file.exists())
+    step, second = next((step, file) for step, file in files if not path_exists(file))
     own = {key: str(port + step) for key, port in ports.items()}
     if settings.bookie_id:
         own["bookieId"] = f"{settings.bookie_id}-{step + 1}"
@@ -108,7 +109,7 @@ def _included_file(settings: BookieSettings, key: str) -> Path | None:
 def _free_bytes(directory: str) -> int:
     """Return the free space of a directory that may not exist yet."""
     path = Path(directory).absolute()
-    return shutil.disk_usage(next(each for each in (path, *path.parents) if each.exists())).free
+    return shutil.disk_usage(next(each for each in (path, *path.parents) if path_exists(each))).free
 
 
 def _config_set(conf: Path, values: Mapping[str, str]) -> Command:

@@ -5,6 +5,7 @@ from pathlib import Path
 
 from bkctl.offline.erase import check_erasable, erase
 from bkctl.offline.repair.preconditions import locked
+from bkctl.runtime.paths import is_directory, path_exists
 
 
 def erase_directories(directories: Sequence[str], confirm: Callable[[list[str]], None]) -> list[str]:
@@ -13,10 +14,10 @@ def erase_directories(directories: Sequence[str], confirm: Callable[[list[str]],
     `confirm` receives them once they are checked and locked, so that no bookie can start during a prompt. If
     it raises an exception, nothing is deleted.
     """
-    existing = [directory for directory in directories if Path(directory).exists()]
+    existing = [directory for directory in directories if path_exists(Path(directory))]
     paths = [*map(Path, existing)]
     check_erasable(paths)
-    currents = [current for path in paths if (current := path / "current").is_dir()]
+    currents = [current for path in paths if is_directory(current := path / "current")]
     with locked(currents, databases=currents):
         confirm(existing)
         erase(paths)

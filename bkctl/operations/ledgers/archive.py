@@ -30,6 +30,7 @@ from bkctl.formats.bounded_json import parse_json
 from bkctl.formats.frame import RESPONSE_BYTES_MAX
 from bkctl.operations.files import FilePath, path_or_stream
 from bkctl.operations.ledgers.framing import Framing, frame_entries
+from bkctl.runtime.paths import path_exists
 from bkctl.types import INVALID_ENTRY_ID, EntryId, LedgerId, LedgerMetadata
 
 _HEAD, _FORMAT = "bkctl-ledgers.json", "bkctl-ledgers-1"
@@ -83,7 +84,7 @@ class ArchiveWriter:
         self._path = target if isinstance(target, Path) else None
         self.existing: dict[LedgerId, ArchivedLedger] = {}  # the ledgers that an interrupted export wrote
         if isinstance(target, Path):
-            if target.exists():
+            if path_exists(target):
                 raise ConflictError(f"{target} exists; name a new file")
             self._file = self._open(target.with_name(f"{target.name}.part"))
             self._tar = tarfile.TarFile(fileobj=self._file, mode="w")

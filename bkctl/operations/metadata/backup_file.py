@@ -36,6 +36,7 @@ from bkctl.operations.metadata.nodes import classify_node, stream_home_of
 from bkctl.operations.progress import ProgressCallback, notify, report_step
 from bkctl.runtime.advice import Command
 from bkctl.runtime.files import sync_directory
+from bkctl.runtime.paths import path_exists
 
 _LEVEL = 6
 _BUFFER_BYTES = 64 << 10
@@ -93,7 +94,7 @@ class BackupWriter:
 
     def _open(self, path: Path) -> BinaryIO:
         assert self._new is not None
-        if path.exists():
+        if path_exists(path):
             raise ConflictError(f"{path} exists; name a new file")
         try:
             return open(os.open(self._new, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "wb")

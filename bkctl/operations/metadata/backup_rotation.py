@@ -37,6 +37,7 @@ from bkctl.operations.metadata.backup_file import (
 from bkctl.operations.progress import ProgressCallback, notify, report_step
 from bkctl.runtime.advice import Command
 from bkctl.runtime.files import sync_directory
+from bkctl.runtime.paths import is_directory, is_regular_file, path_exists
 from bkctl.runtime.threads import in_thread
 
 _NAME = re.compile(
@@ -119,9 +120,9 @@ async def _require_current_store(source: BackupSource) -> None:
 
 
 def _check_directory(directory: Path) -> None:
-    if directory.exists() and not directory.is_dir():
+    if path_exists(directory) and not is_directory(directory):
         raise BadInputError(f"{directory} is not a directory")
-    if not directory.parent.is_dir():  # it is not created, because it may be a missing mount
+    if not is_directory(directory.parent):  # it is not created, because it may be a missing mount
         raise BadInputError(f"cannot create {directory}: there is no directory {directory.parent}")
 
 
@@ -170,7 +171,7 @@ def _ordered_files(head: Head, directory: Path) -> list[tuple[int, Path]]:
     found, tag = [], _cluster_tag(head)
     for path in directory.glob("metadata-*"):
         match = _NAME.fullmatch(path.name)
-        if match is None or not path.is_file() or path.is_symlink():
+        if match is None or not is_regular_file(path) or path.is_symlink():
             continue
         other = None
         with suppress(BkctlError):  # `_is_replaceable` reports it

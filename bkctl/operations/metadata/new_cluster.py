@@ -16,6 +16,7 @@ from bkctl.metadata.generations import Generations
 from bkctl.metadata.predecessors import record_predecessor
 from bkctl.operations.metadata.recording import tree_session
 from bkctl.operations.metadata.undo_records import list_undo_records
+from bkctl.runtime.paths import is_directory
 from bkctl.streams.owners import stream_owners
 
 
@@ -33,7 +34,7 @@ async def create_cluster(metadata_uri: str) -> bool:
 async def check_store(metadata_uri: str) -> None:
     """Raise the error of `create_cluster` for an invalid URI or an unreachable store, and create nothing."""
     uri = service_uri.parse(metadata_uri)
-    if uri.driver is service_uri.Driver.SQLITE and not Path(uri.path).parent.is_dir():
+    if uri.driver is service_uri.Driver.SQLITE and not is_directory(Path(uri.path).parent):
         raise MetadataUnreachableError(f"cannot create {uri.path}, because its directory does not exist")
     with suppress(NoClusterError):
         async with tree_session(new_tree(uri, create=False)):

@@ -8,6 +8,7 @@ import os
 from collections.abc import Hashable
 from pathlib import Path
 
+from bkctl.runtime.paths import path_exists
 from bkctl.storage import mounts
 
 
@@ -34,7 +35,7 @@ def device_of(path: Path, sysfs: Path = Path("/sys")) -> Hashable:
 def _disks_below(block: Path) -> frozenset[str]:
     """Return the names of the whole disks that hold a block device of sysfs. Raises OSError."""
     block = block.resolve(strict=True)
-    if (block / "partition").exists():
+    if path_exists(block / "partition"):
         block = block.parent
     return frozenset(
         [disk for lower in block.glob("slaves/*") for disk in _disks_below(lower)] or [block.name]

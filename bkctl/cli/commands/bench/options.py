@@ -10,6 +10,7 @@ import typer
 from bkctl.cli import quantities
 from bkctl.errors import BadInputError
 from bkctl.filters.quantities import parse_duration_s
+from bkctl.runtime.paths import is_directory, path_exists
 
 
 class _WarmUp(click.ParamType):  # type: ignore[type-arg] # not generic before Click 8.4
@@ -26,10 +27,12 @@ class _WarmUp(click.ParamType):  # type: ignore[type-arg] # not generic before C
 
 def _check_output_file(path: Path | None) -> Path | None:
     """Reject a file that could not be written after the measurement."""
-    if path is not None and not path.parent.is_dir():
+    if path is not None and not is_directory(path.parent):
         raise BadInputError(f"cannot write {path}: there is no directory {path.parent}")
-    if path is not None and (path.is_dir() or not os.access(path if path.exists() else path.parent, os.W_OK)):
-        raise BadInputError(f"cannot write {path}: {'it is a directory' if path.is_dir() else 'denied'}")
+    if path is not None and (
+        is_directory(path) or not os.access(path if path_exists(path) else path.parent, os.W_OK)
+    ):
+        raise BadInputError(f"cannot write {path}: {'it is a directory' if is_directory(path) else 'denied'}")
     return path
 
 

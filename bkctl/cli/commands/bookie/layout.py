@@ -21,6 +21,7 @@ from bkctl.cli.render import Column, emit
 from bkctl.cli.run_admin import run_on_store
 from bkctl.cli.shared.bookie_options import LocalBookie
 from bkctl.cli.traits import Traits
+from bkctl.runtime.paths import is_directory
 from bkctl.types import BookieId
 
 if TYPE_CHECKING:
@@ -113,7 +114,7 @@ def _stopped(conf: Path) -> "Iterator[tuple[BookieSettings, BookieId, list[Path]
     require_data_here(loaded, identity)
     run(check_stopped(loaded.metadata_uri, identity))
     paths = [*map(Path, all_directories(loaded))]
-    currents = [path / CURRENT for path in paths if (path / CURRENT).is_dir()]
+    currents = [path / CURRENT for path in paths if is_directory(path / CURRENT)]
     with locked(currents, databases=currents):
         yield loaded, identity, paths
 

@@ -18,6 +18,7 @@ from bkctl.cli.rows.options import has_row_options
 from bkctl.cli.traits import Traits
 from bkctl.errors import NotFoundError
 from bkctl.runtime.advice import Command
+from bkctl.runtime.paths import path_exists
 
 if TYPE_CHECKING:
     from bkctl.localcluster.state import ClusterState
@@ -104,7 +105,7 @@ def logs(
 
     directory, state = _local_cluster(resolve_context(global_options()).metadata_uri)
     path = log_path(directory, bookie_number(state, bookie))
-    if not path.exists():
+    if not path_exists(path):
         raise NotFoundError(f"{path} does not exist; the bookie creates it when it starts")
     with path.open("rb") as log:
         sys.stdout.buffer.writelines(log if last is None else deque(log, maxlen=last))
@@ -117,7 +118,7 @@ async def _follow(path: Path, log: BinaryIO) -> None:
     """Print what is appended to the log, until `cluster down` deletes it."""
     import asyncio
 
-    while path.exists():
+    while path_exists(path):
         await asyncio.sleep(_FOLLOW_S)
         sys.stdout.buffer.writelines(log)
         sys.stdout.buffer.flush()

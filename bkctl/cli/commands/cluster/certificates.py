@@ -13,6 +13,7 @@ from bkctl.cli.traits import Traits
 from bkctl.errors import BadInputError
 from bkctl.operations.files import require_creatable_directory
 from bkctl.runtime.advice import Command
+from bkctl.runtime.paths import path_exists
 
 if TYPE_CHECKING:
     from bkctl.security.ca_directory import CaDirectory, StoredCertificate
@@ -52,7 +53,7 @@ def certificates(
     """
     from bkctl.security.ca_directory import CaDirectory, check_request
 
-    has_ca = (directory / "authority.pem").exists()
+    has_ca = path_exists(directory / "authority.pem")
     if not hosts and not clients and not has_ca:
         raise BadInputError(f"{directory} has no certificates yet; name hosts, or --client NAME")
     requests = [*map(_host_request, hosts or ()), *map(_client_request, clients or ())]

@@ -17,6 +17,7 @@ from bkctl.cli.traits import Traits
 from bkctl.errors import BadInputError, BookieHandleNotAvailableError, MetadataUnreachableError
 from bkctl.formats.disk_parts import DEFAULT_THRESHOLD_RATIO
 from bkctl.runtime.connection_errors import describe_unresponsive
+from bkctl.runtime.paths import is_regular_file
 from bkctl.runtime.text import TIMEOUT_REASON, count_of, format_bytes, format_percent
 
 if TYPE_CHECKING:
@@ -143,7 +144,7 @@ def df(
 def _first(path: Path) -> "Snapshot":
     from bkctl.monitoring.recording import Recording
 
-    if not path.is_file():
+    if not is_regular_file(path):
         raise BadInputError(f"no recording at {path}")
     recording = Recording(path)
     try:

@@ -35,6 +35,7 @@ from bkctl.errors import BadInputError, BkctlError, ConflictError, NotFoundError
 from bkctl.filters.quantities import parse_since
 from bkctl.runtime import text as user_text
 from bkctl.runtime.advice import Command
+from bkctl.runtime.paths import is_directory, is_regular_file, path_exists
 from bkctl.runtime.redaction import redact, secrets_in
 from bkctl.runtime.text import count_of, format_bytes
 from bkctl.runtime.timestamps import now_ms
@@ -140,13 +141,13 @@ def bundle(
     moment = time.gmtime()
     name = time.strftime("bkctl-debug-%Y%m%dT%H%M%SZ", moment)
     file = to or Path(f"{name}.tar.gz")
-    if not file.parent.is_dir():
+    if not is_directory(file.parent):
         raise NotFoundError(f"there is no directory {file.parent}")
-    if file.exists():
+    if path_exists(file):
         raise ConflictError(f"{file} exists already; choose another name with --to")
     since_ms = parse_since(since, now_ms())
     for path in logs or ():
-        if not (path.is_file() and os.access(path, os.R_OK)):
+        if not (is_regular_file(path) and os.access(path, os.R_OK)):
             raise BadInputError(f"the log {path} cannot be read; correct --log")
     found = _configuration(conf)
     made = _Bundle(secrets_in(_said(found)))

@@ -39,6 +39,7 @@ from bkctl.cli.traits import Ignored, Traits
 from bkctl.errors import BadInputError, CorruptDataError, NotFoundError
 from bkctl.operations.ledgers.framing import Framing
 from bkctl.runtime.advice import Command
+from bkctl.runtime.paths import path_exists
 from bkctl.runtime.text import count_of, format_bytes
 
 if TYPE_CHECKING:
@@ -263,7 +264,7 @@ def verify(
         from bkctl.offline.entry_logs import log_files
 
         paths = [log.path for log in log_files(directories.ledgers)]
-    sizes = {path: file_status(path).st_size for path in paths if logs or path.exists()}
+    sizes = {path: file_status(path).st_size for path in paths if logs or path_exists(path)}
     failures: list[Row] = []
     with counting_progress("checking", "entries", sum(sizes.values())) as counted:
         done_bytes = count = 0

@@ -10,6 +10,7 @@ from pathlib import Path
 
 from bkctl.errors import BadInputError, ConflictError, RefusedError
 from bkctl.operations.ledgers.framing import Framing, frame_entries
+from bkctl.runtime.paths import is_directory
 
 Groups = Iterable[tuple[list[int], list[bytes]]]  # (entry ids, payloads)
 
@@ -21,13 +22,13 @@ def uses_file_per_entry(to: Path | None, log: Path, framing: Framing) -> bool:
 
     Raises BadInputError, RefusedError if `to` belongs to the bookie, and ConflictError if the file exists.
     """
-    per_file = to is not None and to.is_dir()
+    per_file = to is not None and is_directory(to)
     if framing is Framing.FILE and not per_file:
         raise BadInputError("--entry-per file needs an existing directory as --to")
     if to is None:
         return False
     directory = to if per_file else to.parent
-    if not directory.is_dir():
+    if not is_directory(directory):
         raise BadInputError(f"cannot write {to}: there is no directory {directory}")
     if directory.resolve() == log.resolve().parent and directory.resolve().name == "current":
         raise RefusedError(f"{directory} is the bookie's own directory; choose another destination")

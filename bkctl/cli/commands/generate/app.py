@@ -28,6 +28,7 @@ from bkctl.cli.option_warnings import warn_ignored
 from bkctl.cli.options import global_options
 from bkctl.cli.shared.bookie_options import ConfFile
 from bkctl.errors import BadInputError, BookieExitCode
+from bkctl.runtime.paths import is_regular_file, path_exists
 from bkctl.runtime.program import is_one_file, launcher_path
 
 app = CommandGroup("Generate units, images, manifests, alerts and dashboards.")
@@ -80,7 +81,7 @@ def systemd(
     if journals and not data:
         raise BadInputError("--journal needs --data; for a single bookie, set journalDirectories in its file")
     program, settings = _program(), None
-    if conf is not None or _CONF.is_file():
+    if conf is not None or is_regular_file(_CONF):
         from bkctl.config.bookie import load_bookie_settings
 
         settings = load_bookie_settings(conf or _CONF, {})
@@ -258,7 +259,7 @@ def _program() -> Path:
     installed = launcher_path() or Path(sysconfig.get_path("scripts"), "bkctl")
     if os.path.realpath(_LINK) == os.path.realpath(installed):
         return _LINK
-    return installed if installed.exists() else Path(shutil.which("bkctl") or _LINK)
+    return installed if path_exists(installed) else Path(shutil.which("bkctl") or _LINK)
 
 
 def _warn_of_paths(paths: ServicePaths) -> None:

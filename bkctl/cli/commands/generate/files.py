@@ -13,6 +13,7 @@ from bkctl.cli.render import Column, emit
 from bkctl.cli.traits import OUTPUT_OPTIONS, Ignored, Traits
 from bkctl.errors import BadInputError
 from bkctl.operations.files import require_creatable_directory
+from bkctl.runtime.paths import path_exists
 
 # Covers the detection of a hang, the restart, systemd's 90 s for a missing disk, and the journal replay.
 RECOVERY_DELAY = "lostBookieRecoveryDelay=300"
@@ -74,7 +75,7 @@ def output_files(made: dict[str, str], chosen: str | None, to: Path | None) -> N
     wanted = {to / name: text for name, text in made.items() if chosen in (None, name)}
     for path in wanted:
         require_creatable_directory(path.parent)
-    before = {path: path.read_bytes() if path.exists() else None for path in wanted}
+    before = {path: path.read_bytes() if path_exists(path) else None for path in wanted}
     changed = {path: text for path, text in wanted.items() if before[path] != text.encode()}
     replaced = [str(path) for path in changed if before[path] is not None]
     actions = [f"{'creates' if before[path] is None else 'replaces'} {path}" for path in changed]

@@ -20,6 +20,7 @@ from bkctl.cli.shared.offline_files import LedgerOption
 from bkctl.cli.traits import Ignored, Traits
 from bkctl.errors import BadInputError, CorruptDataError, NotFoundError
 from bkctl.runtime.advice import Command
+from bkctl.runtime.paths import path_exists
 from bkctl.runtime.text import count_of, format_bytes
 
 if TYPE_CHECKING:
@@ -303,7 +304,7 @@ def _summary(
     for line in check.unchecked:
         note(f"not checked: {line}")
     for directory in directories.ledgers:
-        if (directory / "DIRTY").exists() and not check.in_use:
+        if path_exists(directory / "DIRTY") and not check.in_use:
             note(f"{directory} was not closed cleanly: entries that only the journal has are not checked")
     limit = global_options().limit
     if limit is not None and count >= limit:

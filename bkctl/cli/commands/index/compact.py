@@ -9,6 +9,7 @@ from bkctl.cli.render import Column, Row, emit
 from bkctl.cli.shared.bookie_options import StorageOptions
 from bkctl.cli.traits import Traits
 from bkctl.errors import BadInputError
+from bkctl.runtime.paths import is_directory
 from bkctl.runtime.text import format_bytes
 
 _BLOCK_CACHE_BYTES = 8 << 20
@@ -32,7 +33,7 @@ def compact(local: StorageOptions) -> None:
     from bkctl.storage.index.database import new_block_cache
 
     directories = local.directories(only_looking=is_dry_run())
-    found = [index / LOCATIONS_NAME for index in directories.indexes if (index / LOCATIONS_NAME).is_dir()]
+    found = [index / LOCATIONS_NAME for index in directories.indexes if is_directory(index / LOCATIONS_NAME)]
     if not found:
         raise BadInputError("no index in RocksDB here; name the bookie's directories with -c FILE or -l DIR")
     check_offline_change(directories)

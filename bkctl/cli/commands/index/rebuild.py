@@ -17,6 +17,7 @@ from bkctl.cli.shared.bookie_options import DirectoryOptions, LocalBookie, Stora
 from bkctl.cli.traits import Traits
 from bkctl.errors import BadInputError, BookieStartError, CorruptDataError, RefusedError
 from bkctl.runtime.advice import Command
+from bkctl.runtime.paths import path_exists
 from bkctl.runtime.text import count_of, format_bytes
 
 if TYPE_CHECKING:
@@ -261,7 +262,7 @@ def _check_free_space(directories: "BookieDirectories", guesses: dict[int, int],
 
     wanted_bytes: dict[int, int] = {}
     indexes = [directories.indexes[number] for number in guesses]
-    pools = measure_pools((index for index in indexes if index.exists()), OsFs())
+    pools = measure_pools((index for index in indexes if path_exists(index)), OsFs())
     for number, guess_bytes in guesses.items():
         current = directories.indexes[number] / name
         if current.parent not in pools:  # a dry run does not prepare a new index volume

@@ -19,6 +19,7 @@ from bkctl.cli.shared.id_lists import report_empty_list
 from bkctl.cli.traits import Traits
 from bkctl.errors import BadInputError, RefusedError
 from bkctl.runtime.advice import Command
+from bkctl.runtime.paths import is_directory
 from bkctl.runtime.text import count_of
 
 _COLUMNS = [
@@ -89,7 +90,7 @@ def run_files_rebuild(
     if not directories.ledgers:
         raise BadInputError("no ledger directories named; give -c FILE, or -l DIR")
     check_all_directories_given(directories, journals=False)
-    if any((index / LEDGERS_NAME).is_dir() for index in directories.indexes):
+    if any(is_directory(index / LEDGERS_NAME) for index in directories.indexes):
         raise RefusedError(
             f"this bookie has its index in RocksDB; use '{Command('index rebuild locations')}' instead"
         )

@@ -36,6 +36,7 @@ from bkctl.cli.shared.offline_files import (
 )
 from bkctl.cli.traits import Traits
 from bkctl.errors import BadInputError, CorruptDataError
+from bkctl.runtime.paths import path_exists
 from bkctl.runtime.text import count_of, format_bytes
 
 if TYPE_CHECKING:
@@ -140,7 +141,7 @@ def mark(local: JournalOptions) -> None:
         at = recorded.mark
         exists = None
         if at is not None and directories.journals:
-            exists = (directories.journals[recorded.journal] / file_name(at.journal_id)).exists()
+            exists = path_exists(directories.journals[recorded.journal] / file_name(at.journal_id))
         rows.append(
             {
                 "journal": recorded.journal,

@@ -29,6 +29,7 @@ from bkctl.cli.traits import OUTPUT_OPTIONS, Ignored, Traits
 from bkctl.formats.bookie_id import parse as parse_bookie_id
 from bkctl.operations.bookies.control import resolve_own_bookie_id
 from bkctl.operations.bookies.cookies import create_cookie, delete_cookie, update_cookie
+from bkctl.runtime.paths import path_exists
 from bkctl.types import BookieId
 
 Bookie = Annotated[str, typer.Argument(metavar="BOOKIE", help="Bookie id.")]
@@ -173,7 +174,7 @@ def _of_bookie(conf: Path) -> tuple[BookieId, list[Path]]:
     identity = resolve_own_bookie_id(loaded)
     require_data_here(loaded, identity)
     files = [Path(name, "current", "VERSION") for name in all_directories(loaded)]
-    return identity, [file for file in files if file.exists()]
+    return identity, [file for file in files if path_exists(file)]
 
 
 def _delete_files(uri: str, identity: BookieId, files: list[Path]) -> None:

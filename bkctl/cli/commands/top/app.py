@@ -25,6 +25,7 @@ from bkctl.cli.standard_input import InputFile
 from bkctl.cli.traits import CLUSTER_OPTIONS, Ignored, Traits
 from bkctl.errors import BadInputError, MetadataUnreachableError
 from bkctl.runtime.advice import Command, addressing
+from bkctl.runtime.paths import is_regular_file
 
 if TYPE_CHECKING:
     from bkctl.monitoring.entries.api import EntryLogs
@@ -127,7 +128,7 @@ def top(
     """
     if screen not in SCREENS:
         raise BadInputError(f"no screen '{screen}'; there are {', '.join(SCREENS)}")
-    if replay is not None and (record is not None or not replay.is_file()):
+    if replay is not None and (record is not None or not is_regular_file(replay)):
         raise BadInputError(
             "give either --record or --replay" if record is not None else f"no recording at {replay}"
         )
