@@ -259,6 +259,10 @@ def main() -> None:
                 from tests.released.fill_clusters import add_unfinished_cluster
 
                 add_unfinished_cluster(common + _MANY)
+            if int(version.removeprefix("v")) >= 8:
+                from tests.released.fill_clusters import add_persisted_cluster
+
+                add_persisted_cluster(common + _MANY)
             for name, directories in BOOKIES.items():
                 Path(f"{name}.conf").write_text((common + directories).format(name))
             bkctl("cluster", "init")

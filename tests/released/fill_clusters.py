@@ -12,6 +12,8 @@
                  and the garbage collector's schedules
     unfinished   from version 7 on: a killed import, a killed copy with superseded records, a deleted ledger
                  in its grace period, paused deletions, a bookie from before a format, and two contexts
+    persisted    from version 8 on: a read-only request, an entry log whose id counts the seconds since 2026,
+                 and the undo record of a setting's first value
 
 Each has `ledgers.json`, which maps the only entry of each ledger to the ledger's id.
 """
@@ -257,3 +259,18 @@ def add_unfinished_cluster(conf: str) -> None:
         cluster.run(f"ledger delete {deleted} --confirm 1")
         cluster.run("gc run a --force --wait", code=9)  # it only starts the grace period
         cluster.bookies.end("a", "b")
+
+
+def add_persisted_cluster(conf: str) -> None:
+    """Create the cluster with what version 8 has added. `conf` is that of `add_clusters`."""
+    with _cluster("persisted", f"sqlite://{Path.cwd()}/persisted/metadata.db") as cluster:
+        cluster.run("cluster init")
+        cluster.add_bookie("a", conf + "persistBookieStatusEnabled=true\n")
+        cluster.run("disk offline a a/ledgers-2 --reason cable --force --yes")
+        cluster.run("disk online a a/ledgers-2 --keep-data --force")  # this raises the ids of its entry logs
+        cluster.run("cluster wait-healthy --code DIRECTORY_RESTORING --bookie a")
+        cluster.write("in one directory")
+        cluster.write("in the other directory")
+        cluster.run("bookie readonly on a")
+        cluster.run("autorecovery delay 600")
+        cluster.bookies.end("a")

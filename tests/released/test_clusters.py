@@ -229,3 +229,42 @@ def test_contexts_keep_their_proxy_and_their_cluster(unfinished):
     assert unfinished.run(*change)[0] == 0
     (unfinished.directory.parent / "reused/metadata.db").rename(unfinished.directory / "metadata.db")
     assert unfinished.run(*change)[0] == 4
+
+
+@pytest.fixture(params=VERSIONS[VERSIONS.index("v8") :])
+def persisted(request, tmp_path):
+    return Store(request.param, Store.copied(request.param, tmp_path).directory / "persisted")
+
+
+def test_a_bookie_stays_read_only_at_an_operators_request(persisted):
+    with persisted.bookies_running():
+        assert [each["state"] for each in persisted.items("bookie", "list")] == ["ro"]
+
+
+def test_entry_logs_with_large_ids_are_read_and_continued(persisted):
+    def log_ids():
+        return {int(path.stem, 16) for path in persisted.directory.glob("a/ledgers-2/current/*.log")}
+
+    released = log_ids()
+    assert min(released) > 10_000_000
+    with persisted.bookies_running():
+        persisted.items("bookie", "readonly", "off", "a")
+        eventually(lambda: persisted.items("bookie", "list")[0]["state"] == "rw")
+        with BlockingBookKeeper(persisted.uri) as client:
+            for _ in range(2):  # one for each directory
+                with client.create_ledger(ensemble_size=1, write_quorum_size=1, ack_quorum_size=1) as ledger:
+                    ledger.add(b"later")
+        persisted.items("bookie", "flush", "a")
+        for text in ("in one directory", "in the other directory"):
+            check_ledger(persisted.directory, persisted.uri, text)
+    assert min(log_ids() - released) > max(released)
+
+
+def test_the_first_value_of_a_setting_is_undone(persisted):
+    def stored_delays():
+        with closing(sqlite3.connect(persisted.directory / "metadata.db")) as store:
+            return store.execute("SELECT data FROM node WHERE name = 'lostBookieRecoveryDelay'").fetchall()
+
+    assert stored_delays() == [(b"600",)]
+    persisted.items("undo", "apply", "last", "--yes")
+    assert stored_delays() == []
