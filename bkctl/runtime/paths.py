@@ -5,6 +5,7 @@ would then look like a missing file, which a command may skip or create again.
 """
 
 import errno
+import os
 import stat
 from pathlib import Path
 
@@ -21,6 +22,14 @@ def is_directory(path: Path) -> bool:
 
 def is_regular_file(path: Path) -> bool:
     return stat.S_ISREG(_mode(path) or 0)
+
+
+def names_file(word: str) -> bool:
+    """Return whether an argument that may also be a name or a value is the path of a file.
+
+    An error means no, so that a name works in any directory, for example after `sudo -u bookkeeper` in /root.
+    """
+    return os.path.isfile(word)
 
 
 def _mode(path: Path) -> int | None:

@@ -27,7 +27,7 @@ from bkctl.config.instances import known_cluster
 from bkctl.errors import BadInputError, ConflictError, NotFoundError
 from bkctl.runtime.advice import Command
 from bkctl.runtime.files import replace_file
-from bkctl.runtime.paths import is_regular_file
+from bkctl.runtime.paths import names_file
 
 app = CommandGroup("Manage named clusters and select one.")
 
@@ -331,7 +331,7 @@ def _setting(text: str) -> tuple[str, str]:
             " access and placement from a context"
         )
     path = Path(value).expanduser()
-    return key, str(path.absolute()) if value and is_regular_file(path) else value
+    return key, str(path.absolute()) if value and names_file(str(path)) else value
 
 
 @app.command("show")

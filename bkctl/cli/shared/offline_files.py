@@ -18,7 +18,7 @@ from bkctl.cli.arguments import parse_ledger_id, parse_ledger_range, read_passwo
 from bkctl.cli.render import Column, Row
 from bkctl.cli.shared.bookie_options import LocalBookie, warn_directory_users
 from bkctl.errors import BadInputError, CorruptDataError, NotFoundError
-from bkctl.runtime.paths import path_exists
+from bkctl.runtime.paths import names_file, path_exists
 
 if TYPE_CHECKING:
     from bkctl.offline.corruption import Corruption
@@ -91,7 +91,7 @@ def find_file(text: str, suffix: str, directories: Sequence[Path] | None, option
     Raises NotFoundError, and BadInputError if no directory is given or several contain the id.
     """
     is_name = re.fullmatch(rf"[0-9a-f]{{1,16}}\.{suffix}", text) is not None
-    if is_name and directories is not None and not path_exists(Path(text)):
+    if is_name and directories is not None and not names_file(text):
         number = int(text.removesuffix(f".{suffix}"), 16)
     elif re.fullmatch(r"[0-9]{1,20}", text):
         number = int(text)

@@ -19,7 +19,7 @@ from bkctl.metadata.recording_tree import DELETION_PAUSE
 from bkctl.operations.metadata.changes import RecordedChange
 from bkctl.operations.metadata.undo_log import BYTES_MAX, FORMAT, undo_files
 from bkctl.runtime.advice import Command
-from bkctl.runtime.paths import is_regular_file
+from bkctl.runtime.paths import names_file
 from bkctl.runtime.text import one_line
 
 _CHUNK_BYTES = 1 << 20
@@ -150,7 +150,7 @@ def _is_undo(command: str) -> bool:
 
 def find_undo_record(name: str) -> UndoRecord:
     """Return the record with this name or file path. Raises NotFoundError or BadInputError."""
-    if "/" in name or is_regular_file(Path(name)):
+    if "/" in name or names_file(name):
         try:
             return _read_record(name, (Path(name),))
         except FileNotFoundError:

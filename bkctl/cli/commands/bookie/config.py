@@ -33,7 +33,7 @@ from bkctl.operations.bookies.control import call_bookie
 from bkctl.operations.bookies.reload import StatedSetting, decode_settings, state_settings
 from bkctl.runtime import text as user_text
 from bkctl.runtime.advice import Command
-from bkctl.runtime.paths import is_regular_file
+from bkctl.runtime.paths import names_file
 
 if TYPE_CHECKING:
     from bkctl.admin.http.client import HttpAdminClient
@@ -140,7 +140,7 @@ def diff(
     if against == _DEFAULT:
         other = _settings_in(None)
     else:
-        other = _settings_in(Path(against)) if is_regular_file(Path(against)) else _settings_of(against)
+        other = _settings_in(Path(against)) if names_file(against) else _settings_of(against)
     rows = [
         _difference(key, setting, other[key])
         for key, setting in here.items()

@@ -39,7 +39,7 @@ from bkctl.operations.metadata.undo_records import (
     records_of_cluster,
 )
 from bkctl.runtime.advice import Command
-from bkctl.runtime.paths import is_regular_file
+from bkctl.runtime.paths import names_file
 from bkctl.runtime.text import count_of, first_of
 
 if TYPE_CHECKING:
@@ -151,7 +151,7 @@ async def _instance_id(uri: str) -> str | None:
 
 def _find_record(name: str) -> UndoRecord:
     """Return the record that RUN specifies. An existing file takes precedence, as for other names."""
-    if name != "last" or is_regular_file(Path(name)):
+    if name != "last" or names_file(name):
         return find_undo_record(name)
     uri = metadata_uri()
     record = last_undo_record(uri, run(_instance_id(uri)))
