@@ -102,7 +102,7 @@ class AdminComponent:
             handlers |= ClusterRoutes(view.store).handlers
             handlers |= LedgerRoutes(view.store, self._commands).handlers
             handlers |= AutorecoveryRoutes(view.store, self._commands).handlers
-        self._http = HttpServer.of(settings, BookieMetrics(view, self._metrics).text, handlers)
+        self._http = HttpServer.of(settings, BookieMetrics(view, self._metrics).text, handlers, view.keys)
         self._http.events = self._events
         return await self._http.open(*address)
 

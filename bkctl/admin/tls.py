@@ -39,9 +39,16 @@ def grpc_tls_context(of_bookie: ReloadingContext | None) -> ReloadingContext | N
     return keys
 
 
-def http_tls_context(settings: SecuritySettings) -> ReloadingContext | None:
+def http_tls_context(
+    settings: SecuritySettings, of_bookie: ReloadingContext | None
+) -> ReloadingContext | None:
     """Return the HTTPS context, or None if HTTPS is disabled. Raises BadInputError if a file is unusable."""
-    return ReloadingContext.for_bookie(https_settings(settings)) if settings.http_tls else None
+    if not settings.http_tls:
+        return None
+    keys = ReloadingContext.for_bookie(https_settings(settings))
+    if of_bookie is not None and not settings.http_key_store:  # both present the same certificate
+        keys.check_renewal = of_bookie.check_renewal
+    return keys
 
 
 class TlsAcceptor:

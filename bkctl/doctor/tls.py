@@ -89,7 +89,7 @@ def _check_dates(name: str, subject: str, certificate: CertificateInfo, now_ms: 
 def _check_own_clients(settings: SecuritySettings, host: str) -> Check:
     if fault := check_handshake(settings, host):
         detail = f"other bookies with these settings would reject it: {fault}"
-        fix = "make tlsTrustStore, the certificate and advertisedAddress match"
+        fix = "make the trust stores, the certificate and advertisedAddress match"
         return Check(CheckArea.TLS, "handshake", CheckState.PROBLEM, host, detail, fix)
     return Check(
         CheckArea.TLS, "handshake", CheckState.OK, host, "a client with the same settings accepts it"

@@ -16,12 +16,17 @@ class _Failure(NamedTuple):
     text: str
     by_client: bool
 
+    def describe(self, settings: SecuritySettings) -> str:
+        if self.by_client and settings.client_trust_store:
+            return self.text.replace("tlsTrustStore", "clientTrustStore")
+        return self.text
+
 
 def check_handshake(settings: SecuritySettings, host: str) -> str:
     """Return why the internal client's TLS handshake fails, or "" if it succeeds. Raises BadInputError."""
     client = client_context(client_conf_of(settings))
     failure = _shake_hands(client, server_context(settings), host)
-    return failure.text if failure else ""
+    return failure.describe(settings) if failure else ""
 
 
 def check_renewal(settings: SecuritySettings, host: str, old: ssl.SSLContext, new: ssl.SSLContext) -> str:
@@ -35,7 +40,7 @@ def check_renewal(settings: SecuritySettings, host: str, old: ssl.SSLContext, ne
     except BadInputError:
         return ""
     before, after = (_shake_hands(client, server, host) for server in (old, new))
-    return after.text if after and after.by_client and not (before and before.by_client) else ""
+    return after.describe(settings) if after and after.by_client and not (before and before.by_client) else ""
 
 
 def _shake_hands(client_side: ssl.SSLContext, server_side: ssl.SSLContext, host: str) -> _Failure | None:

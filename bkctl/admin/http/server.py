@@ -80,7 +80,11 @@ class HttpServer:
 
     @classmethod
     def of(
-        cls, settings: "BookieSettings", metrics: Callable[[], str], handlers: Mapping[str, Handler] | None
+        cls,
+        settings: "BookieSettings",
+        metrics: Callable[[], str],
+        handlers: Mapping[str, Handler] | None,
+        bookie_keys: "ReloadingContext | None" = None,
     ) -> "HttpServer":
         """Create a server from a bookie's settings. Raises BadInputError if a configured file is unusable."""
         from bkctl.admin.authorizer import Authorizer
@@ -88,7 +92,8 @@ class HttpServer:
 
         names = [*settings.http_names, settings.advertised_address]
         authorizer = Authorizer(settings, certificates=settings.http_tls and bool(settings.http_trust_store))
-        return cls(metrics, handlers, names=names, authorizer=authorizer, keys=http_tls_context(settings))
+        keys = http_tls_context(settings, bookie_keys)
+        return cls(metrics, handlers, names=names, authorizer=authorizer, keys=keys)
 
     async def open(self, host: str, port: int, keys: str) -> int:
         """Start listening and return the bound port.

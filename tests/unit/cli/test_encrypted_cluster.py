@@ -1,8 +1,11 @@
 """A context with a client file is enough for commands on a cluster that requires TLS."""
 
 import json
+import re
+import ssl
 from collections.abc import Iterator
 from pathlib import Path
+from urllib.request import urlopen
 
 import pytest
 
@@ -132,18 +135,27 @@ def test_health_warns_before_a_certificate_ends(
     assert "its certificate expires in 19 days" in str(found)
 
 
-def test_a_bookie_stays_reachable_if_it_gets_the_certificate_of_another_host(bkctl, uri, tmp_path):
+def test_a_bookie_stays_reachable_if_it_gets_the_certificate_of_another_host(bkctl, uri, tmp_path, caplog):
     texts = authority().write_pem(tmp_path / "keys") | {"tlsCertFilesRefreshDurationSeconds": "1"}
+    texts |= {"httpServerEnabled": "true", "httpServerPort": "0", "httpServerTlsEnable": "true"}
     bkctl("context", "add", "secure", uri, "--client-conf", str(client_conf(tmp_path)), "--use")
+    trusting = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    trusting.load_verify_locations(cadata=authority().pem.decode())
 
-    def fault():
-        problems = json.loads(bkctl("health", "-o", "json").out)["items"]
-        return "".join(each["text"] for each in problems if each["code"] == "CERTIFICATE_UNUSABLE")
+    def have_all_ports_kept_it():
+        assert bkctl("bookie", "ping", "--all", "-n", "1").code == 0
+        assert bkctl("gc", "status", "bookie-1").code == 0
+        urlopen(f"https://127.0.0.1:{https_port}/heartbeat", context=trusting).close()
+        return len(re.findall("TLS keeps the old.*does not name its host", caplog.text)) == 3
+
+    def is_reported():
+        return "CERTIFICATE_UNUSABLE" in bkctl("health", "-o", "json").out
 
     with ThreadedBookie(uri, tmp_path / "bookie", **texts):
+        (bookie,) = items(bkctl("bookie", "show", "bookie-1", "-o", "json"))
+        (https_port,) = (each["port"] for each in bookie["endpoints"] if each["protocol"].startswith("http"))
         authority().write_pem(tmp_path / "keys", "b2.example")
-        eventually(lambda: "does not name its host" in fault())
-        assert bkctl("bookie", "ping", "--all", "-n", "1", "--write").code == 0
-        assert bkctl("gc", "status", "bookie-1").code == 0
+        eventually(have_all_ports_kept_it)
+        eventually(is_reported)
         authority().write_pem(tmp_path / "keys")
-        eventually(lambda: not fault())
+        eventually(lambda: not is_reported())

@@ -7,6 +7,7 @@ import pytest
 
 from bkctl.config.bookie import load_bookie_settings
 from bkctl.security.tls import ReloadingContext
+from bkctl.security.trial_handshake import check_handshake
 from bkctl.server.requests.auth_setup import Credentials
 from tests.support.certificates import Authority, authority
 
@@ -45,3 +46,9 @@ def test_an_unusable_store_of_the_client_does_not_prevent_a_renewal(tmp_path):
     Credentials(keys, None).guard_renewals(settings, "b1")
     _install(tmp_path, "new", "b1", ["old"])
     assert keys.certificate().issuer == "CN=new"
+
+
+def test_the_advice_names_the_trust_store_that_the_client_uses(tmp_path):
+    texts = _install(tmp_path, "new", "b1", ["old", "new"])
+    own = {"clientTrustStore": _CAS["old"].trust(tmp_path / "own.pem")}
+    assert "add that CA to clientTrustStore" in check_handshake(load_bookie_settings(None, texts | own), "b1")
