@@ -3,6 +3,7 @@
 Source: upstream TLSContextFactory.
 """
 
+import ctypes
 import logging
 import math
 import os
@@ -31,6 +32,7 @@ _SYSTEM_TRUST = (
     "/etc/pki/tls/certs/ca-bundle.crt",
     "/etc/ssl/ca-bundle.pem",
 )
+_MFD_CLOEXEC = 1
 _WARN_EVERY_S = DAY_MS / 1000
 _VERSIONS = {"TLSv1.2": ssl.TLSVersion.TLSv1_2, "TLSv1.3": ssl.TLSVersion.TLSv1_3}
 _BROKEN = ("SSLv2Hello", "SSLv3", "TLSv1", "TLSv1.0", "TLSv1.1")
@@ -163,8 +165,9 @@ def _load_own_chain(context: ssl.SSLContext, settings: TlsSettings) -> bytes:
 @contextmanager
 def _file_of(data: bytes) -> Iterator[str]:
     """Provide `data` as a file, because OpenSSL loads keys only from files. On Linux it stays in memory."""
-    if hasattr(os, "memfd_create"):
-        with open(os.memfd_create("key"), "wb") as file:
+    libc = ctypes.CDLL(None)  # because conda-forge's Python lacks `os.memfd_create`
+    if hasattr(libc, "memfd_create") and (fd := libc.memfd_create(b"key", _MFD_CLOEXEC)) >= 0:
+        with open(fd, "wb") as file:
             file.write(data)
             file.flush()
             yield f"/proc/self/fd/{file.fileno()}"

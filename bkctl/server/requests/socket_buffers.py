@@ -22,6 +22,7 @@ from socket import IPPROTO_TCP, SO_RCVBUF, SOL_SOCKET
 from bkctl.config.memory_budget import EXPECTED_CONNECTIONS
 
 _SO_BUF_LOCK, _UNLOCKED, _RECEIVE_LOCKED = 72, 0, 2  # a locked buffer is not tuned by the kernel
+_TCP_NOTSENT_LOWAT = 25 if sys.platform == "linux" else 0x201  # conda-forge's Python lacks the name
 _BUFFER_BYTES_MIN = 16 << 10  # an `Outbox` relies on a socket accepting this much
 _SEGMENT_BYTES_MAX = 32767  # the highest value of TCP_MAXSEG
 _PARTS_MIN, _PARTS_MAX = 4, 24  # a socket may take one such part of the free memory
@@ -84,8 +85,8 @@ class SocketBuffers:
     def _limit_unsent(self, sock: socket.socket) -> None:
         # It is half of a share, because stalled peers keep what they got while there were fewer connections.
         size_bytes = max(_BUFFER_BYTES_MIN, self._send_bytes // self._senders // 2)
-        with suppress(OSError, AttributeError):
-            sock.setsockopt(IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, size_bytes)
+        with suppress(OSError):
+            sock.setsockopt(IPPROTO_TCP, _TCP_NOTSENT_LOWAT, size_bytes)
 
     @property
     def _free_bytes(self) -> int:

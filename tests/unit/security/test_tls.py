@@ -1,6 +1,7 @@
 """Java's settings for TLS become contexts; files that cannot be used are refused with one clear line."""
 
 import ssl
+import tempfile
 import time
 from dataclasses import replace
 from pathlib import Path
@@ -25,6 +26,12 @@ def test_both_sides_read_pem_and_pkcs12(tmp_path: Path) -> None:
         session = shake_hands(server_context(settings), client_context(settings))
         assert session.version() == "TLSv1.3"
         assert session.getpeercert()["subjectAltName"] == (("DNS", LOCAL[0]), ("IP Address", LOCAL[1]))
+
+
+def test_a_key_is_not_written_to_a_temporary_directory(tmp_path, monkeypatch):
+    settings = settings_of(authority().write_pkcs12(tmp_path))
+    monkeypatch.setattr(tempfile, "tempdir", str(tmp_path / "missing"))
+    assert shake_hands(server_context(settings), client_context(settings)).version() == "TLSv1.3"
 
 
 def test_a_client_verifies_the_host_name_unless_that_is_disabled(tmp_path: Path) -> None:

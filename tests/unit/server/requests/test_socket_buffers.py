@@ -99,6 +99,7 @@ def test_the_kernel_takes_little_for_peers_that_do_not_read():
         taken_bytes = 0
         for _ in range(50):
             client, accepted = server.connect()
+            accepted.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 2 * MIB)  # as after a fast transfer
             with suppress(BlockingIOError):
                 while True:
                     taken_bytes += accepted.send(bytes(64 << 10), socket.MSG_DONTWAIT)
