@@ -211,7 +211,8 @@ def probed(checkout: Path, *, tls: bool, gil: bool, settings: Sequence[str] = ()
         if tls:
             keys = authority().write_pem(home / "keys")
             settings = [*settings, *map("=".join, keys.items())]
-            context = ssl.create_default_context(cafile=keys["tlsTrustStore"])
+            context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+            context.load_verify_locations(keys["tlsTrustStore"])
         prefix = ["env", "-C", str(checkout), f"LD_PRELOAD={library}", f"COUNTERS={counters}"]
         bookie = BookieProcess(
             uri, home / "bookie", "bookie-1", [*_SETTINGS, *settings], prefix=prefix, small=False

@@ -130,7 +130,8 @@ async def run(uri: str, address: str, load: Load, draw: random.Random) -> None:
         clients, tls = [Client(100 + number, load, draw) for number in range(load.connections)], None
         await asyncio.gather(*(ledgers.create(metadata, each.ledger_id, creator_token=1) for each in clients))
         if load.tls:
-            tls = ssl.create_default_context(cadata=authority().pem.decode())
+            tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+            tls.load_verify_locations(cadata=authority().pem.decode())
             tls.check_hostname = False
         for client in clients:
             await client.connect(address, tls)
