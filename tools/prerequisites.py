@@ -89,7 +89,7 @@ _VALIDATORS = [  # of the output of `bkctl generate`
     _program("docker-compose"),
     Prerequisite(
         "kubernetes-validate",
-        Path(_SCHEMAS).exists,
+        Path(_SCHEMAS, "kubernetes_validate").exists,  # an interrupted installation leaves only the parent
         pip=("--target", _SCHEMAS, "kubernetes-validate==1.37.0"),
     ),
 ]
