@@ -148,14 +148,20 @@ def test_a_bookie_stays_reachable_if_it_gets_the_certificate_of_another_host(bkc
         urlopen(f"https://127.0.0.1:{https_port}/heartbeat", context=trusting).close()
         return len(re.findall("TLS keeps the old.*does not name its host", caplog.text)) == 3
 
+    def install(*names):
+        """Replace each file atomically, because a half-written one would repeat the warnings."""
+        authority().write_pem(tmp_path / "new", *names)
+        for name in ("key.pem", "certificate.pem"):
+            (tmp_path / "new" / name).replace(tmp_path / "keys" / name)
+
     def is_reported():
         return "CERTIFICATE_UNUSABLE" in bkctl("health", "-o", "json").out
 
     with ThreadedBookie(uri, tmp_path / "bookie", **texts):
         (bookie,) = items(bkctl("bookie", "show", "bookie-1", "-o", "json"))
         (https_port,) = (each["port"] for each in bookie["endpoints"] if each["protocol"].startswith("http"))
-        authority().write_pem(tmp_path / "keys", "b2.example")
+        install("b2.example")
         eventually(have_all_ports_kept_it)
         eventually(is_reported)
-        authority().write_pem(tmp_path / "keys")
+        install()
         eventually(lambda: not is_reported())
