@@ -2,6 +2,7 @@
 
 import dataclasses
 import difflib
+import os
 from pathlib import Path
 from typing import Annotated
 
@@ -330,7 +331,7 @@ def _setting(text: str) -> tuple[str, str]:
             f"warning: {key} has no effect; commands read only the keys for security, the metadata store's"
             " access and placement from a context"
         )
-    path = Path(value).expanduser()
+    path = Path(os.path.expanduser(value))  # because `Path.expanduser` raises an error for an unknown user
     return key, str(path.absolute()) if value and names_file(str(path)) else value
 
 

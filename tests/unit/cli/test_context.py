@@ -218,6 +218,11 @@ def test_set_refuses_what_a_context_cannot_have(two: Bkctl, pair: str, why: str)
     assert read_contexts().by_name["prod"].client_conf == ""
 
 
+def test_set_keeps_a_tilde_that_names_no_user(two: Bkctl) -> None:
+    assert two("context", "set", "prod", "bkctl.zookeeperUser=~no-such-user").code == 0
+    assert read_client_conf(str(client_conf("prod"))).zk_user == "~no-such-user"
+
+
 def test_set_warns_of_a_key_that_no_command_reads(two: Bkctl) -> None:
     result = two("context", "set", "prod", "readEntryTimeoutSec=60")
     assert (result.code, "readEntryTimeoutSec has no effect" in result.err) == (0, True)
