@@ -46,7 +46,7 @@ def http_tls_context(
     if not settings.http_tls:
         return None
     keys = ReloadingContext.for_bookie(https_settings(settings))
-    if of_bookie is not None and not settings.http_key_store:  # both present the same certificate
+    if of_bookie is not None and keys.settings.tls_key_store == settings.tls_key_store:
         keys.check_renewal = of_bookie.check_renewal
     return keys
 

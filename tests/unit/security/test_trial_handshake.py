@@ -5,8 +5,9 @@ from pathlib import Path
 
 import pytest
 
+from bkctl.admin.tls import http_tls_context
 from bkctl.config.bookie import load_bookie_settings
-from bkctl.security.tls import ReloadingContext
+from bkctl.security.tls import ReloadingContext, server_context
 from bkctl.security.trial_handshake import check_handshake
 from bkctl.server.requests.auth_setup import Credentials
 from tests.support.certificates import Authority, authority
@@ -46,6 +47,23 @@ def test_an_unusable_store_of_the_client_does_not_prevent_a_renewal(tmp_path):
     Credentials(keys, None).guard_renewals(settings, "b1")
     _install(tmp_path, "new", "b1", ["old"])
     assert keys.certificate().issuer == "CN=new"
+
+
+@pytest.mark.parametrize(("store", "is_guarded"), [(None, True), ("bookie", True), ("separate", False)])
+def test_https_follows_the_bookie_if_both_present_the_same_certificate(tmp_path, store, is_guarded):
+    texts = _CAS["old"].write_pkcs12(tmp_path / "bookie", "b1") | {"httpServerTlsEnable": "true"}
+    _CAS["old"].write_pkcs12(tmp_path / "separate", "b1")
+    conf = tmp_path / "bookie.conf"
+    conf.write_text("httpServerKeyStorePassword=secret\n")
+    if store:
+        texts["httpServerKeyStorePath"] = str(tmp_path / store / "keys.p12")
+    settings = load_bookie_settings(conf, texts)
+    keys = ReloadingContext.for_bookie(settings)
+    Credentials(keys, None).guard_renewals(settings, "b1")
+    https = http_tls_context(settings, keys)
+
+    other_host = load_bookie_settings(None, _CAS["old"].write_pkcs12(tmp_path / "other", "b2"))
+    assert bool(https.check_renewal(https.context, server_context(other_host))) == is_guarded
 
 
 def test_the_advice_names_the_trust_store_that_the_client_uses(tmp_path):
