@@ -348,7 +348,10 @@ class ReloadingContext:
             self.fault = str(error)
         else:
             self._loaded, self.fault = loaded, ""
-            log.info("TLS loaded new certificates from %s", self.settings.tls_key_store or "their files")
+            if loaded.chain:
+                log.info("TLS loaded new certificates from %s", self.settings.tls_key_store)
+            else:
+                log.info("the TLS client reloaded the certificates that it trusts")
 
     def _warn_of_expiry(self, now_s: float) -> None:
         """Log a warning once a day while the certificate is due for renewal."""

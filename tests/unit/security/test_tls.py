@@ -12,6 +12,7 @@ from bkctl.errors import BadInputError
 from bkctl.security.certificate import DAY_MS, CertificateInfo
 from bkctl.security.tls import ReloadingContext, client_context, server_context
 from tests.support.certificates import LOCAL, Authority, authority
+from tests.support.polling import eventually
 from tests.support.tls import settings_of, shake_hands
 
 
@@ -91,6 +92,16 @@ def test_what_cannot_be_used_is_refused_with_its_reason(tmp_path: Path) -> None:
     for reason, given in refused.items():
         with pytest.raises(BadInputError, match=reason):
             server_context(settings_of(given))
+
+
+def test_a_client_without_a_certificate_does_not_claim_to_have_loaded_one(tmp_path, caplog):
+    settings = settings_of(authority().write_pem(tmp_path), tlsCertFilesRefreshDurationSeconds="1")
+    keys = ReloadingContext.for_client(settings)
+    first = keys.context
+    caplog.set_level("INFO")
+    Path(settings.tls_key_store).unlink()
+    eventually(lambda: keys.context is not first)
+    assert settings.tls_key_store not in caplog.text
 
 
 def test_renewed_files_are_taken_and_unusable_ones_leave_the_old(
