@@ -7,6 +7,7 @@ from collections.abc import Iterable, Sequence
 from benchmarks.peers.cells import JAVA_SETTINGS
 from benchmarks.peers.clients import Row
 from benchmarks.peers.worlds import BOOKIE_MEMORY, CLIENT_MEMORY, TOOL_MEMORY
+from tests.interop.apache import ALLOW_UNSAFE
 
 
 def valid_results(rows: Iterable[Row]) -> dict[tuple[str, str], list[Row]]:
@@ -42,7 +43,8 @@ def conditions(rows: Sequence[Row]) -> str:
         )
     lines.append(
         f"- JVMs: bookies `{' '.join(BOOKIE_MEMORY)}`, clients `{' '.join(CLIENT_MEMORY)}`, commands "
-        f"`{' '.join(TOOL_MEMORY)}`, G1 as `bin/common.sh` sets it; the Java client has `throttle=0`"
+        f"`{' '.join(TOOL_MEMORY)}`, G1 as `bin/common.sh` sets it, and `{ALLOW_UNSAFE}`;"
+        " the Java client has `throttle=0`"
     )
     lines.append(
         "- bookies use their defaults, except for `journalMaxBackups=0` (disk space) and the Java HTTP"

@@ -27,7 +27,7 @@ from bkctl.errors import BkctlError
 from bkctl.formats.bookie_identity import BookieTarget
 from bkctl.metadata.store import MetadataStore
 from bkctl.types import Address, BookieId
-from tests.interop.apache import Apache, JavaProcess
+from tests.interop.apache import ALLOW_UNSAFE, Apache, JavaProcess
 from tests.support.bookie_process import BookieProcess, bkctl
 from tests.support.certificates import Authority
 from tests.support.polling import eventually
@@ -61,7 +61,7 @@ _QUIET = ["-Dorg.apache.logging.log4j.level=WARN"]
 
 def java(memory: list[str], class_path: str, *arguments: str) -> list[str]:
     """Return a Java command line with the options that operators use."""
-    return ["java", *memory, *_G1, *_OPEN, *_QUIET, "-cp", class_path, *arguments]
+    return ["java", *memory, *_G1, *_OPEN, ALLOW_UNSAFE, *_QUIET, "-cp", class_path, *arguments]
 
 
 class DefaultJavaBookie(JavaProcess):

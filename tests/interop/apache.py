@@ -48,6 +48,9 @@ _PULSAR_DRIVERS = tuple(
     f"-Dbookkeeper.metadata.{side.lower()}.drivers=org.apache.pulsar.metadata.bookkeeper.PulsarMetadata{side}Driver"
     for side in ("Bookie", "Client")
 )
+# From Java 25 on, Netty 4.2 avoids sun.misc.Unsafe by default, and the bookies of Apache BookKeeper 4.18.2
+# then return corrupt entries under concurrent load.
+ALLOW_UNSAFE = "--sun-misc-unsafe-memory-access=allow"
 # The packages that bin/pulsar opens to the broker.
 _OPENED = tuple(
     f"--add-opens={package}=ALL-UNNAMED"
@@ -76,7 +79,8 @@ class Apache:
         return [
             "java", f"-Xmx{heap_mib}m", "-XX:MaxDirectMemorySize=512m", "-XX:+UseSerialGC",
             "-XX:TieredStopAtLevel=1", "-Xshare:auto", "-Dorg.apache.logging.log4j.level=WARN",
-            "-Dio.netty.tryReflectionSetAccessible=true", *self.options, "-cp", self.class_path, *arguments,
+            "-Dio.netty.tryReflectionSetAccessible=true", ALLOW_UNSAFE, *self.options,
+            "-cp", self.class_path, *arguments,
         ]  # fmt: skip
 
 
