@@ -37,6 +37,7 @@ from tests.support.zookeeper_server import ZooKeeperServer
 
 MIB = 1 << 20
 LEDGERS = 16
+BATCH_ENTRIES_MAX = 500  # of each ledger, because an Apache bookie rejects adds if 10,000 are queued
 RECORD_OVERHEAD_BYTES = 40
 LOG_BYTES = 32 * MIB
 FLUSH_WAIT_S = 2.5
@@ -109,7 +110,7 @@ async def new_ledger(client: BookKeeper) -> LedgerWriter:
 async def write(client: BookKeeper, ledgers: int, total_bytes: int, payload: bytes) -> list[LedgerId]:
     """Write interleaved ledgers whose records take about `total_bytes`."""
     writers = [await new_ledger(client) for _ in range(ledgers)]
-    batch = [payload] * max(1, (64 << 10) // len(payload))
+    batch = [payload] * max(1, min(BATCH_ENTRIES_MAX, (64 << 10) // len(payload)))
     for _ in range(max(1, total_bytes // (ledgers * len(batch) * (len(payload) + RECORD_OVERHEAD_BYTES)))):
         await asyncio.gather(*(writer.append_many(batch) for writer in writers))
     await asyncio.gather(*(writer.close() for writer in writers))
