@@ -16,6 +16,7 @@ before that. To print a more detailed plan instead, it checks `is_dry_run` befor
 """
 
 import os
+import shlex
 import sys
 from collections.abc import Iterable
 from contextlib import ExitStack
@@ -190,7 +191,7 @@ def confirm_destruction(
     if given is not None:
         return
     if not _can_prompt(global_options()):
-        raise _needs_option(plan, f"--confirm {expected} ({what})")
+        raise _needs_option(plan, f"--confirm {shlex.quote(expected)} ({what})")
     what, asked = also_typed or (what, expected)
     name_cluster()
     _write(f"This {plan}.\nType {what} to continue: ", sys.stderr)

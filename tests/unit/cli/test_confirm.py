@@ -1,6 +1,7 @@
 """Risky changes need confirmation, and no command prompts without a terminal."""
 
 import os
+import shlex
 import sys
 from collections.abc import Callable, Iterator
 
@@ -114,3 +115,10 @@ def test_notes_are_on_stderr_and_quiet_silences_them(
     options.quiet = True
     confirm.note("not said")
     assert capsys.readouterr() == ("", "it was there already\n")
+
+
+@pytest.mark.parametrize("name", ["orders$(touch${IFS}ran)", "a;b", "it's", "a b", "`id`", "*"])
+def test_a_suggested_confirmation_is_one_quoted_word(options: GlobalOptions, name: str) -> None:
+    with pytest.raises(RefusedError) as raised:
+        confirm.confirm_destruction("deletes a stream", what="its name", expected=name, given=None)
+    assert f"add --confirm {shlex.quote(name)} (its name)" in str(raised.value)
