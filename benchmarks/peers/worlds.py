@@ -28,7 +28,7 @@ from bkctl.formats.bookie_identity import BookieTarget
 from bkctl.metadata.store import MetadataStore
 from bkctl.types import Address, BookieId
 from tests.interop.apache import ALLOW_UNSAFE, Apache, JavaProcess
-from tests.support.bookie_process import BookieProcess, bkctl
+from tests.support.bookie_process import NO_AUTORECOVERY, BookieProcess, bkctl
 from tests.support.certificates import Authority
 from tests.support.polling import eventually
 from tests.support.ports import free_port
@@ -115,14 +115,17 @@ class DefaultJavaBookie(JavaProcess):
 
 
 class DefaultBookie(BookieProcess):
-    """A bkctl bookie with default settings, which keeps its port across restarts."""
+    """A bkctl bookie with default settings, which keeps its port across restarts.
+
+    Like the Apache bookie with which it is compared, it runs no autorecovery.
+    """
 
     def __init__(self, uri: str, directory: Path, name: str, settings: Mapping[str, object] = {}) -> None:
         self.port = free_port()
         super().__init__(uri, directory, name, port=self.port)
         self.arguments = [
             "-u", uri, "-p", str(self.port), "--bookie-id", name, "--advertised-address", "127.0.0.1",
-            "--set", "allowLoopback=true", "--set", "journalMaxBackups=0",
+            "--set", "allowLoopback=true", "--set", "journalMaxBackups=0", "--set", NO_AUTORECOVERY,
             "-j", str(directory / "journal"), "-l", str(directory / "ledgers"),
         ]  # fmt: skip
         for key, value in settings.items():

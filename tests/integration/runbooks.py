@@ -30,6 +30,7 @@ _ANSWER = re.compile(r"(?:(?<=\[y/N\] )|(?<= to continue: )).+")
 _SETTINGS = {
     "advertisedAddress": "127.0.0.1",
     "allowLoopback": "true",
+    "autoRecoveryDaemonEnabled": "false",
     "zkTimeout": 120_000,
     "journalPreAllocSizeMB": 1,
     "dbStorage_writeCacheMaxSizeMb": 32,

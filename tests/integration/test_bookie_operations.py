@@ -174,6 +174,7 @@ def configured(directory: Path, uri: str, port: int, **more: str) -> Path:
         "bookiePort": str(port),
         "advertisedAddress": "127.0.0.1",
         "allowLoopback": "true",
+        "autoRecoveryDaemonEnabled": "false",
         "journalDirectories": f"{directory}/journal",
         "ledgerDirectories": f"{directory}/ledgers",
         "dbStorage_writeCacheMaxSizeMb": "8",

@@ -54,6 +54,7 @@ async def check_promise(home: Path, layout: Layout) -> None:
             "bookieId": "bookie-1",
             "bookiePort": "0",
             "allowLoopback": "true",
+            "autoRecoveryDaemonEnabled": "false",
             "advertisedAddress": "127.0.0.1",
         }
         conf = home / "bookie.conf"

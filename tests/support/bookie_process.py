@@ -17,6 +17,7 @@ from tests.support.polling import eventually
 from tests.support.timeouts import bookie_timeouts
 
 READY_S_MAX = 300.0  # allows for a busy machine; an early exit is noticed at once
+NO_AUTORECOVERY = "autoRecoveryDaemonEnabled=false"  # it would repair what a test has broken, and costs CPU
 
 unexpected_exits: list[str] = []
 """The names of the processes that had already exited with an error when a test stopped or killed them."""
@@ -53,7 +54,8 @@ class BookieProcess:
         """Prepare the command line without starting the bookie.
 
         `prefix` is a wrapper command for the bookie. `log` defaults to a file in `directory`. Unless it
-        is `small`, the bookie has the default sizes of its files and caches.
+        is `small`, the bookie has the default sizes of its files and caches. It runs autorecovery only if
+        `settings` enable it.
         """
         self.name = name
         self._uri = uri
@@ -75,7 +77,7 @@ class BookieProcess:
             "dbStorage_writeCacheMaxSizeMb=64",
             "bkctl.reserveFileBytes=65536",
         )
-        for setting in (*(sizes if small else ()), *bookie_timeouts(uri), *settings):
+        for setting in (*(sizes if small else ()), NO_AUTORECOVERY, *bookie_timeouts(uri), *settings):
             self.arguments += ["--set", setting]
         self.process: subprocess.Popen[bytes] | None = None
         self.address = ""

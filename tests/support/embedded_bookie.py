@@ -45,6 +45,7 @@ def settings_for(directory: Path, conf: Path | None = None, **overrides: str | N
         "bookiePort": "0",
         "advertisedAddress": "127.0.0.1",
         "allowLoopback": "true",
+        "autoRecoveryDaemonEnabled": "false",
         "journalDirectories": str(directory / "journal"),
         "ledgerDirectories": str(directory / "ledgers"),
         "journalPreAllocSizeMB": "1",

@@ -37,6 +37,7 @@ class Installation:
             f"metadataServiceUri={uri}\nbookiePort={self.port}\nadvertisedAddress=127.0.0.1\n"
             f"allowLoopback=true\njournalDirectory={DIRECTORIES[0]}\nledgerDirectories={DIRECTORIES[1]}\n"
             "journalPreAllocSizeMB=4\nbkctl.reserveFileBytes=65536\nbkctl.sharedDisk=true\n"
+            "autoRecoveryDaemonEnabled=false\n"
         )
 
     def generate_launcher(self) -> None:

@@ -48,6 +48,7 @@ public final class BkctlBookieServer extends BookieServer {
     public void start() throws IOException {
         createLayout();
         process = new BkctlProcess("bookie", configuration, Map.of(
+                "autoRecoveryDaemonEnabled", false, // Apache BookKeeper's default
                 "httpServerEnabled", true,
                 "httpServerPort", httpPort,
                 "zkTimeout", 60_000, // a suspended Java bookie keeps its session
