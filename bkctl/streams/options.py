@@ -72,7 +72,8 @@ class LedgerShape:
 
     A size of None or 0 follows the cluster, as on the command line: up to three bookies, which all get each
     entry, and an ack quorum of a majority. If the ensemble size is None, a writer that starts during an
-    outage uses fewer bookies and logs a warning. It starts a new log segment when others have returned.
+    outage uses two bookies and logs a warning, or fails if only one of several is writable. It starts a new
+    log segment when others have returned.
 
     Attributes:
         ensemble_size: The number of bookies over which entries are striped.

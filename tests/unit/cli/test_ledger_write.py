@@ -99,8 +99,8 @@ async def test_unended_lines_are_stored_when_the_store_is_back() -> None:
         assert found.custom_metadata == {UNTERMINATED_LINES_KEY: b"0"}
 
 
-@pytest.mark.parametrize("there", [2, 3])
-def test_fewer_replicas_than_usual_are_reported(bkctl: Bkctl, uri: str, there: int) -> None:
+@pytest.mark.parametrize("there", [1, 2, 3])
+def test_an_outage_reduces_the_replicas_to_two_at_most(bkctl: Bkctl, uri: str, there: int) -> None:
     """As right after an outage that ended the sessions of bookies."""
     bookies = [BookieId(f"b{n}:3181") for n in (1, 2, 3)]
 
@@ -113,7 +113,9 @@ def test_fewer_replicas_than_usual_are_reported(bkctl: Bkctl, uri: str, there: i
     in_store(uri, register)
     told = "only 2 of 3 bookies are writable, so the ensemble size is 2, and each entry gets 2 replicas"
     made = bkctl("ledger", "create", "-u", uri, "--quiet")
-    assert (made.code, told in made.err) == (0, there < 3)
+    assert (made.code, told in made.err) == (6 if there == 1 else 0, there == 2)
+    assert ("only 1 of 3 bookies is writable, but a new ledger needs 2" in made.err) == (there == 1)
+    assert bkctl("ledger", "create", "-u", uri, "--ensemble", "1").code == 0
     assert told not in bkctl("ledger", "create", "-u", uri, "--ensemble", "2").err
 
 

@@ -1,9 +1,9 @@
-"""Default quorum sizes follow the cluster, and an outage never reduces them silently."""
+"""Default quorum sizes follow the cluster, and an outage never leaves a ledger with one replica."""
 
 import asyncio
 from contextlib import asynccontextmanager
 from dataclasses import astuple
-from itertools import product
+from itertools import product, starmap
 from unittest.mock import AsyncMock
 
 import pytest
@@ -21,8 +21,10 @@ from tests.unit.client.fake_cluster import FakeCluster
 pytestmark = pytest.mark.instant
 
 
-@pytest.mark.parametrize("original", [None, Replication(5, 3, 2), Replication(2, 2, 1)])
-async def test_sizes_differ_from_those_of_the_healthy_cluster_only_with_a_shortfall(original):
+@pytest.mark.parametrize(
+    "original", [None, *starmap(Replication, [(5, 3, 2), (5, 5, 3), (2, 2, 1), (1, 1, 1)])]
+)
+async def test_an_outage_keeps_two_replicas_and_the_ack_quorum_and_reports_a_shortfall(original):
     bookies = AsyncMock()
     for given, known in product(product((None, 1, 2, 4), repeat=3), range(1, 7)):
         explicit = [size for size in given if size]
@@ -31,9 +33,16 @@ async def test_sizes_differ_from_those_of_the_healthy_cluster_only_with_a_shortf
         requested = RequestedReplication(*given, original)
         for writable in range(1, known + 1):
             bookies.writable.return_value, bookies.all.return_value = range(writable), range(known)
-            chosen = await requested.choose(bookies)
+            full = requested.on(known)
+            try:
+                chosen = await requested.choose(bookies)
+            except NotEnoughBookiesError:
+                assert writable < min(known, max(2, full.ack_quorum_size))
+                continue
             sizes = astuple(chosen.sizes)
-            assert bool(chosen.shortfall) == (chosen.sizes != requested.on(known))
+            assert bool(chosen.shortfall) == (chosen.sizes != full)
+            assert sizes[1] >= 2 or known == 1 or 1 in given[:2]
+            assert sizes[2] == full.ack_quorum_size
             assert sizes[0] >= sizes[1] >= sizes[2] >= 1
             assert all(wanted in (None, size) for wanted, size in zip(given, sizes, strict=True))
             assert sizes[0] <= max([writable, *explicit])
@@ -67,15 +76,32 @@ async def write_quorums(logs):
 async def test_a_stream_reports_a_shortfall_and_ends_it_when_the_bookies_return(caplog):
     async with namespace(3) as logs:
         async with await logs.writer("s") as writer:
-            for number, writable in enumerate((1, 1, 2, 3, 3)):
+            for number, writable in enumerate((2, 2, 3, 3, 3)):
                 await leave_writable(logs, writable)
                 await writer.write(b"%d" % number)
-        assert await write_quorums(logs) == [1, 2, 3]
+        assert await write_quorums(logs) == [2, 3]
         assert b"".join([record.payload async for record in await logs.reader("s")]) == b"01234"
-    one, two, full = caplog.messages
-    assert "1 replica instead of 3" in one
+    two, full = caplog.messages
     assert "2 replicas instead of 3" in two
     assert "full replication resumes" in full
+
+
+@pytest.mark.parametrize("bookies", [2, 3])
+async def test_a_stream_gets_no_segment_on_the_only_writable_bookie(bookies):
+    async with namespace(bookies) as logs:
+        await leave_writable(logs, 1)
+        with pytest.raises(NotEnoughBookiesError, match=f"only 1 of {bookies} bookies is writable"):
+            async with await logs.writer("s") as writer:
+                await writer.write(b"x")
+        assert await write_quorums(logs) == []
+
+
+async def test_a_stream_that_began_on_one_bookie_does_not_roll_to_one_replica_in_a_larger_cluster():
+    bookies = AsyncMock()
+    bookies.writable.return_value = bookies.all.return_value = range(3)
+    cannot_place = AsyncMock(return_value=False)
+    chosen = await RequestedReplication().choose_next(bookies, Replication(1, 1, 1), cannot_place)
+    assert chosen.sizes == Replication(2, 2, 2)
 
 
 async def test_a_roll_during_an_outage_keeps_the_fully_replicated_segment():
@@ -87,15 +113,12 @@ async def test_a_roll_during_an_outage_keeps_the_fully_replicated_segment():
         assert await write_quorums(logs) == [3, 3]
 
 
-@pytest.mark.parametrize(
-    ("usable", "segment_bytes", "expected"),
-    [(1, 1, [1, 1, 1, 3]), (2, 1, [1, 2, 2, 3]), (1, 1 << 20, [1, 3]), (2, 1 << 20, [1, 2, 3])],
-)
+@pytest.mark.parametrize(("segment_bytes", "expected"), [(1, [2, 2, 2, 3]), (1 << 20, [2, 3])])
 async def test_a_stream_rolls_as_usual_if_placement_cannot_use_the_returned_bookies(
-    monkeypatch, caplog, usable, segment_bytes, expected
+    monkeypatch, caplog, segment_bytes, expected
 ):
     async with namespace(3) as logs:
-        ensemble = logs.client.chooser.ensemble
+        ensemble, usable = logs.client.chooser.ensemble, 2
 
         async def limited(quorums, custom_metadata, _excluded=()):
             if quorums.ensemble_size > usable:
@@ -104,7 +127,7 @@ async def test_a_stream_rolls_as_usual_if_placement_cannot_use_the_returned_book
 
         monkeypatch.setattr(logs.client.chooser, "ensemble", limited)
         async with await logs.writer("s", options=WriterOptions(segment_bytes=segment_bytes)) as writer:
-            for writable in (1, 3, 3):
+            for writable in (2, 3, 3):
                 await leave_writable(logs, writable)
                 await writer.write(b"x")
             usable = 3
