@@ -23,7 +23,8 @@ All of them derive from `BkctlError`. The exit codes are those of the command li
     │   ├── UnsupportedByStoreError      this kind of store cannot do what was asked     (exit 4)
     │   └── NoNodeError · NodeExistsError · BadVersionError · NotEmptyError
     └── BookKeeperError              a BookKeeper client return code; see `code`
-        └── one class per code
+        ├── one class per code
+        └── UnconfirmedEndError          a ReadError; acknowledged data may be left out  (exit 9)
 
 Source: upstream BKException.Code.
 """
@@ -195,6 +196,13 @@ class ReadError(BookKeeperError):
 
     code = -1
     retriable = True
+
+
+class UnconfirmedEndError(ReadError):
+    """A ledger or stream may have acknowledged data that its writer has not confirmed to readers.
+
+    The writer has died, has stalled, or is idle and sends no explicit LAC. A recovery reveals the data.
+    """
 
 
 class NoBookieAvailableError(BookKeeperError):

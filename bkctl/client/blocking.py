@@ -172,6 +172,7 @@ class BlockingLedgerReader(Wrapper[LedgerReader], Closeable):
     poll = waiting(LedgerReader.poll)
     read_last_add_confirmed = waiting(LedgerReader.read_last_add_confirmed)
     try_read_last_add_confirmed = waiting(LedgerReader.try_read_last_add_confirmed)
+    read_end = waiting(LedgerReader.read_end)
     batches = iterating(LedgerReader.batches)
     payloads = iterating(LedgerReader.payloads)
     close = releasing(LedgerReader.close)
@@ -181,7 +182,8 @@ class BlockingLedgerReader(Wrapper[LedgerReader], Closeable):
 
         Args:
             first: The id of the first entry.
-            last: The id of the last entry, inclusive. Defaults to the current `last_add_confirmed`.
+            last: The id of the last entry, inclusive. By default, the iteration includes every acknowledged
+                entry, or raises `UnconfirmedEndError`; see `read_end`.
 
         Yields:
             The entries in order.

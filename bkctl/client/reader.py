@@ -36,6 +36,7 @@ from bkctl.errors import (
     RequestTimeoutError,
     TooManyRequestsError,
     UnauthorizedAccessError,
+    UnconfirmedEndError,
     given_up_error,
 )
 from bkctl.formats.entry import Digester, read_header
@@ -50,6 +51,7 @@ from bkctl.quorum.schedule import RoundRobinSchedule
 from bkctl.quorum.spans import Extent, ReadLimits
 from bkctl.runtime import running_time
 from bkctl.runtime.advice import Command
+from bkctl.runtime.backoff import Backoff
 from bkctl.runtime.ending import twin, when_dropped
 from bkctl.runtime.tasks import ConcurrentMap
 from bkctl.types import (
@@ -59,6 +61,7 @@ from bkctl.types import (
     EntryId,
     LedgerId,
     LedgerMetadata,
+    MetadataState,
     Versioned,
 )
 
@@ -68,6 +71,8 @@ if TYPE_CHECKING:
 FIRST_ENTRY_ID = EntryId(0)
 FIRST_BATCH_ENTRIES = 16  # `read` requests this many at once until the size of the entries is known
 POLL_TIMEOUT_MS = 2_000  # of each long poll while tailing a ledger
+CONFIRMATION_MS = 3_000  # three times the default interval of a writer's explicit LACs
+_RECHECK_S, _RECHECK_S_MAX = 0.005, 0.25  # of the LAC, while `read_end` waits
 _RETRY_S = 1  # of a follower during an outage
 _POLLED_BOOKIE_WAIT_S = 0.1  # after this time, the idle writer of a stream informs the other bookies too
 _OUTAGE = (
@@ -126,6 +131,8 @@ class LedgerReader:
         self._meter = (counters or ClientCounters()).reads
         self._schedule = RoundRobinSchedule.of(metadata.value)
         self._lac = INVALID_ENTRY_ID
+        self._last_stored = INVALID_ENTRY_ID  # the highest entry that a bookie has shown with its LAC
+        self._snapshot_end: EntryId | None = None  # its value when every ack quorum had last responded
         self._entry_bytes = 0  # average size of recent entries, for sizing batches
         self._has_queried_lac = False
         self._in_outage = False  # whether a follower has logged that it waits
@@ -188,6 +195,10 @@ class LedgerReader:
         self._wake_polls()
         if self.closed or self.deleted:
             self._unfollow()
+
+    async def _read_metadata(self) -> Versioned[LedgerMetadata]:
+        retry = self._ledgers.retry_policy(self._settings.read_timeout_ms)
+        return await retry.call(partial(self._ledgers.read, self.ledger_id))
 
     def _wake_polls(self) -> None:
         for change in self._changes:
@@ -287,13 +298,14 @@ class LedgerReader:
 
         Args:
             first: The id of the first entry.
-            last: The id of the last entry, inclusive. Defaults to `last_add_confirmed` at the start of the
-                iteration. The iteration is empty if `last` is less than `first`.
+            last: The id of the last entry, inclusive. By default, the iteration includes every acknowledged
+                entry; see `read_end`. It is empty if `last` is less than `first`.
 
         Yields:
             The entries in order.
 
         Raises:
+            UnconfirmedEndError: `last` is None, and acknowledged entries may follow those that were returned.
             BookKeeperError: The range is not confirmed, or an entry cannot be read; see `read`.
         """
         async with aclosing(self.batches(first, last)) as batches:
@@ -340,10 +352,29 @@ class LedgerReader:
                 yield self._digester.payloads(batch)
 
     def _confirmed_batches(self, first: int, last: int | None) -> AsyncGenerator[Sequence[bytes]]:
+        if (
+            last is None
+            and (self._snapshot_end is None or self._snapshot_end > self._lac)
+            and not self.closed
+        ):
+            return self._batches_to_end(INT("first", first))
         first, last = INT("first", first), self._lac if last is None else INT("last", last)
         if first <= last:
             self._require_confirmed(first, last)
         return self._batches_of(first, last)
+
+    async def _batches_to_end(self, first: int) -> AsyncGenerator[Sequence[bytes]]:
+        """Yield the entries up to `read_end`. The confirmed ones neither wait for it nor fail with it."""
+        last = self._lac
+        async with aclosing(self._confirmed_batches(first, last)) as batches:
+            async for batch in batches:
+                yield batch
+        first = max(first, last + 1)
+        if self._snapshot_end is not None and first > self._snapshot_end and not self.closed:
+            return
+        async with aclosing(self._confirmed_batches(first, await self.read_end())) as batches:
+            async for batch in batches:
+                yield batch
 
     async def _batches_of(
         self, first: int, last: int, previous: Extent | None = None
@@ -449,8 +480,7 @@ class LedgerReader:
         This reads the metadata again, because that of a closed ledger is not watched.
         """
         try:
-            retry = self._ledgers.retry_policy(self._settings.read_timeout_ms)
-            self._metadata_changed(await retry.call(partial(self._ledgers.read, self.ledger_id)))
+            self._metadata_changed(await self._read_metadata())
             self._refresh_failed = False
         except NoSuchLedgerOnMetadataServerError:
             self._metadata_changed(None)
@@ -483,6 +513,65 @@ class LedgerReader:
         self._advance(coverage.last_add_confirmed)
         return self._lac
 
+    async def read_end(self, wait_ms: float = CONFIRMATION_MS) -> EntryId:
+        """Return the last entry of a snapshot that leaves out no acknowledged entry.
+
+        The snapshot has every entry that was acknowledged before this reader was opened, or before its latest
+        `read_last_add_confirmed`. If bookies store entries after the last add confirmed, the call waits until
+        their writer confirms them or the ledger is closed. It neither fences nor disturbs the writer.
+
+        Args:
+            wait_ms: How long the last add confirmed may stay the same meanwhile, in milliseconds.
+
+        Returns:
+            The updated `last_add_confirmed`.
+
+        Raises:
+            UnconfirmedEndError: The entries stay unconfirmed. `BookKeeper.open_ledger` recovers them.
+            BookKeeperError: Too few bookies responded; see `read_last_add_confirmed`.
+        """
+        wait_s = left_s = WAIT("wait_ms", wait_ms) / 1000
+        unconfirmed = await self._unconfirmed_ids()
+        backoff, clock = Backoff(_RECHECK_S, _RECHECK_S_MAX), asyncio.get_running_loop().time
+        while not self.closed and self._lac + 1 in unconfirmed:
+            if left_s <= 0:
+                await self._reject_unconfirmed(unconfirmed[-1])
+                break
+            before, delay_s = self._lac, min(left_s, backoff.take())
+            await asyncio.sleep(delay_s)
+            asked_s = clock()
+            await self.read_last_add_confirmed()
+            # A slow response is older than it seems, so it uses up no more of the wait than a delay does.
+            spent_s = delay_s + min(clock() - asked_s, _RECHECK_S_MAX)
+            left_s = wait_s if self._lac > before else left_s - spent_s
+        return self._lac
+
+    async def _unconfirmed_ids(self) -> range:
+        """Return the entries of the snapshot after the LAC. Any of them may have been acknowledged."""
+        if self._snapshot_end is None:
+            await self.read_last_add_confirmed()
+        if self.closed or self._snapshot_end is None:
+            return range(0)
+        return range(self._lac + 1, self._snapshot_end + 1)
+
+    async def _reject_unconfirmed(self, last: int) -> None:
+        """Raise UnconfirmedEndError, unless it turns out that the LAC is the last acknowledged entry."""
+        ledger_id, first = self.ledger_id, self._lac + 1
+        self._metadata_changed(await self._read_metadata())  # a closed reader has no watch
+        if self.closed or self._lac >= last:
+            return
+        ensemble = self.metadata.last_segment.ensemble
+        read = await self._segments.read(ensemble, entry_ids_between(self._lac + 1, self._lac + 1))
+        if isinstance(read.error, NEGATIVE):  # a writer acknowledges its entries in order
+            return
+        entries = f"entry {last}" if first == last else f"entries {first} to {last}"
+        recover = Command("ledger recover", ledger_id)
+        if self.metadata.state is MetadataState.IN_RECOVERY:
+            why = f"its recovery has not finished; finish it with '{recover}'"
+        else:
+            why = f"its writer has not confirmed that; if the writer has ended, run '{recover}'"
+        raise UnconfirmedEndError(f"ledger {ledger_id} may also have acknowledged {entries}, but {why}")
+
     async def _query_lac(self) -> LacCoverage:
         """Collect responses until they cover every ack quorum.
 
@@ -505,6 +594,8 @@ class LedgerReader:
                     if limit.when() is None:
                         channel = self._pool.channel(self.metadata.last_segment.ensemble[index])
                         limit.reschedule(asyncio.get_running_loop().time() + lac_wait_s(channel.round_trip_s))
+        if coverage.state is Coverage.COVERED:
+            self._snapshot_end = self._last_stored
         return coverage
 
     async def _await_lower_bound(self) -> None:
@@ -578,10 +669,13 @@ class LedgerReader:
 
         async def request(index: int) -> tuple[BookieIndex, EntryId | BookKeeperError]:
             try:
-                response = await self._pool.channel(ensemble[index]).read_lac(self.ledger_id)
-                return BookieIndex(index), lac_of_response(self._digester, self.ledger_id, *response)
+                packet, last = await self._pool.channel(ensemble[index]).read_lac(self.ledger_id)
+                lac = lac_of_response(self._digester, self.ledger_id, packet, last)
             except BookKeeperError as error:
                 return BookieIndex(index), error
+            if last:
+                self._last_stored = max(self._last_stored, EntryId(read_header(last).entry_id))
+            return BookieIndex(index), lac
 
         async with ConcurrentMap(request, range(len(ensemble)), len(ensemble), ordered=False) as responses:
             async for response in responses:

@@ -290,7 +290,9 @@ class RecordSource:
         if singly:
             return _one_by_one(reader, first)
         # `tail` would keep waiting for an unreadable entry after a truncation has removed it.
-        return reader.tail(first) if self._follows and not reader.closed else reader.entries(first)
+        if self._follows and not reader.closed:
+            return reader.tail(first)
+        return reader.entries(first, reader.last_add_confirmed)
 
     async def _pass_on(self, source: AsyncGenerator[Entry]) -> None:
         """Pass on entries to the callers. This returns or raises only after they have all been taken."""

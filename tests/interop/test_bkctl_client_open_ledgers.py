@@ -18,7 +18,9 @@ from tests.interop.payload import digest, expected, payload
 async def assert_holds(reader: LedgerReader, last: int) -> None:
     """Assert that the ledger has exactly the entries 0 to `last`."""
     assert reader.last_add_confirmed == last
-    entries = [(entry.entry_id, entry.payload) async for entry in reader.entries()]
+    entries = [
+        (entry.entry_id, entry.payload) async for entry in reader.entries(0, reader.last_add_confirmed)
+    ]
     assert digest(entries) == expected(0, last, SIZE)
 
 

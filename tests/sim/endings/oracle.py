@@ -28,7 +28,7 @@ async def check_cluster(subject: Subject, *, store_was_available: bool) -> list[
 
 async def _check_ledger(subject: Subject, logs: LogNamespace) -> list[str]:
     async with await logs.client.open_ledger_no_recovery(subject.ledger_id) as reader:
-        visible = [entry.payload async for entry in reader.entries()]
+        visible = [entry.payload async for entry in reader.entries(0, reader.last_add_confirmed)]
     async with await logs.client.open_ledger(subject.ledger_id) as reader:
         return _compare(subject, visible, [entry.payload async for entry in reader.entries()])
 

@@ -32,7 +32,7 @@ async def test_a_closed_reader_is_freed_by_reference_counting(use: str) -> None:
             await reader.read(0, 0)
             await asyncio.gather(reader.read(1, 1), reader.read(2, 2))
         elif use == "batches":
-            assert len([entry async for entry in reader.entries()]) == 4
+            assert len([entry async for entry in reader.entries(0, 3)]) == 4
         elif use == "tail":
             tail = reader.tail()
             await anext(tail)
