@@ -47,6 +47,8 @@ if TYPE_CHECKING:
 _OWNER_CHARS_MAX = 200
 _UNREADABLE_MAX = 20
 _EXPOSED_MAX = 200
+_RECOVERING_MAX = 100
+_RECOVERY_S = 0.5  # an ordinary recovery takes a few round trips
 
 
 class LedgerScan:
@@ -81,6 +83,8 @@ class LedgerScan:
         self.missing_stream_ledgers: tuple[MissingLedger, ...] = ()
         self.streams_error = ""
         self.streams_checked: tuple[int, ...] = ()
+        self.recovering: list[LedgerId] = []  # a sample of the ledgers in recovery
+        self._stay_in_recovery = 0
 
     def check_bookies(self, members: Collection[Member], time_ms: int) -> None:
         """Enable counting the ledgers that have replicas on unregistered bookies, or several on one host."""
@@ -115,6 +119,8 @@ class LedgerScan:
         if metadata.state is MetadataState.OPEN:
             self._open_ensemble_max = max(self._open_ensemble_max, metadata.ensemble_size)
             self._open_write_quorum_max = max(self._open_write_quorum_max, metadata.write_quorum_size)
+        elif not metadata.closed and len(self.recovering) < _RECOVERING_MAX:
+            self.recovering.append(ledger_id)
         if metadata.write_quorum_size == 1 and metadata.closed and metadata.last_entry_id >= 0:
             self._single_replica += 1
         if self._rack_check is not None:
@@ -175,6 +181,11 @@ class LedgerScan:
             )
             self._exposed.append(marker)
 
+    def recheck_recoveries(self, results: "Sequence[LedgerResult]") -> None:
+        """Count the ledgers that stay in recovery, given a later read of `recovering`."""
+        if staying := sum(isinstance(found, LedgerMetadata) and not found.closed for _, found in results):
+            self._stay_in_recovery = self._by_state[MetadataState.IN_RECOVERY] - len(results) + staying
+
     def add_damaged(self) -> None:
         """Count a ledger whose metadata is corrupt."""
         self._corrupt += 1
@@ -207,6 +218,7 @@ class LedgerScan:
             obstacle=self._obstacle,
             estimated_total=None if complete else self.total,
             streams_checked=self.streams_checked,
+            stay_in_recovery=self._stay_in_recovery,
         )
 
 
@@ -480,6 +492,9 @@ class LedgerScanner:
             self.position = ScanPosition()
         scan.missing_stream_ledgers = await self.streams.missing(unlisted)
         scan.streams_error, scan.streams_checked = self.streams.error, self.streams.checked
+        if scan.recovering:
+            await asyncio.sleep(_RECOVERY_S)
+            scan.recheck_recoveries(await self._read(scan.recovering))
         return complete
 
     async def _prepare(self, scan: LedgerScan, begin: ScanPosition) -> set[LedgerId]:

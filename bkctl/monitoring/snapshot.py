@@ -465,6 +465,7 @@ class LedgerCounts:
         single_replica: the closed ledgers that have entries and a write quorum of 1.
         estimated_total: the approximate number of all ledgers, if the scan is incomplete.
         streams_checked: the streams that were read and those that were listed, if time ran out.
+        stay_in_recovery: those of `in_recovery` that a second check did not find closed.
     """
 
     ledgers: int = 0
@@ -492,6 +493,7 @@ class LedgerCounts:
     single_replica: int = 0
     estimated_total: int | None = None
     streams_checked: tuple[int, ...] = ()
+    stay_in_recovery: int = 0
 
 
 @dataclass(frozen=True, slots=True)
