@@ -1,14 +1,13 @@
-"""Make the pack of a release anew, at the top of the repository: python -m tests.released.make COMMIT VERSION
+"""Records a release, at the top of the repository: python -m tests.released.make COMMIT VERSION
 
-`tests/released/VERSION` gets
+It writes these files in `tests/released`:
 
-    store.tar.xz     what `fill` leaves on disks, by that release alone
-    ledgers.jsonl    what every later release must find there
-    offered.json     what programs and scripts could use
-    python_api.json  the public names of its Python modules
-    accepted.json    the commands and options that its parser accepted, including hidden ones
+    VERSION/store.tar.xz        what `fill` leaves on disks, by that release alone
+    VERSION/ledgers.jsonl       what every later release must find there
+    interfaces/offered.json     its documented commands, settings, fields and routes
+    interfaces/python_api.json  its documented Python names
 
-With `--python-api` as a third argument, only the last two are written.
+The last two replace those of the release before it.
 """
 
 import io
@@ -22,12 +21,11 @@ import tempfile
 from pathlib import Path
 
 from tests.released.offered import GOLDEN_JSON, GOLDEN_METRICS
-from tests.released.stored import HERE, packed, user_files
+from tests.released.stored import HERE, INTERFACES, packed, user_files
 from tests.support.child_site import python_path
 from tests.support.child_site.local_network import installer_environment
 
 REPOSITORY = HERE.parents[1]
-LISTER = "tests/released/offered.py"
 
 
 def export(commit: str, directory: Path, *paths: str) -> None:
@@ -66,20 +64,6 @@ class Release:
         ).stdout
 
 
-def offered_by(release: Release, commit: str, directory: Path) -> bytes:
-    """Return the release's `offered.json`, using `directory` for temporary files.
-
-    The lister imports internal modules, so it must be the release's own. The first release has none, and uses
-    the first one that was written.
-    """
-    log = ["git", "-C", str(REPOSITORY), "log", "--format=%H"]
-    own = subprocess.check_output([*log, "-1", commit, "--", LISTER], text=True).split()
-    versions = own or subprocess.check_output([*log, "--diff-filter=A", "--", LISTER], text=True).split()
-    export(versions[-1], directory, LISTER)
-    export(commit, directory, GOLDEN_JSON, GOLDEN_METRICS)
-    return release.run(str(directory / LISTER), str(directory), cwd=directory)
-
-
 def clean(store: Path) -> None:
     """Remove the logs and locks of finished processes, and this machine's kernel version."""
     for path in [*store.rglob("LOG*"), *store.rglob("*.out"), *store.rglob("*-shm")]:
@@ -89,21 +73,20 @@ def clean(store: Path) -> None:
 
 
 def main() -> None:
-    commit, version, *options = sys.argv[1:]
+    commit, version = sys.argv[1:]
     pack = HERE / version
     pack.mkdir(exist_ok=True)
     with tempfile.TemporaryDirectory(prefix="bkctl-released-") as name:
-        release = Release(commit, Path(name, "release"))
-        store = Path(name, "store")
+        top, store = Path(name, "release"), Path(name, "store")
+        release = Release(commit, top)
         store.mkdir()
-        (pack / "python_api.json").write_bytes(release.run("-m", "tests.released.python_api", cwd=store))
-        (pack / "accepted.json").write_bytes(release.run("-m", "tests.released.accepted", cwd=store))
-        if options == ["--python-api"]:
-            return
         (pack / "ledgers.jsonl").write_bytes(release.run("-m", "tests.released.fill", version, cwd=store))
         clean(store)
         (pack / "store.tar.xz").write_bytes(packed(store))
-        (pack / "offered.json").write_bytes(offered_by(release, commit, Path(name, "golden")))
+        export(commit, top, GOLDEN_JSON, GOLDEN_METRICS)
+        for lister in ("offered", "python_api"):
+            listed = release.run("-m", f"tests.released.{lister}", str(top), cwd=store)
+            (INTERFACES / f"{lister}.json").write_bytes(listed)
 
 
 if __name__ == "__main__":

@@ -1,75 +1,51 @@
-"""Lists the interfaces that a version offers to programs and scripts, one per line.
+"""Lists the documented interfaces of a version, except for its Python names, one per line.
 
     python -m tests.released.offered TOP
 
 It prints JSON with a list of lines for each kind. TOP contains that version's golden files, two of which name
-the JSON fields and the metrics. The kinds `... must be given` list the required arguments.
+the JSON fields and the metrics. The kind `commands must be given` lists the required arguments.
 """
 
-import enum
 import inspect
 import json
 import sys
 from collections.abc import Iterator
-from dataclasses import fields, is_dataclass
+from dataclasses import fields
 from pathlib import Path
-from types import ModuleType
-from typing import Any, NewType
+from typing import Any
 from unittest import mock
 
 import click
-from google.protobuf.descriptor import FieldDescriptor
 
 import bkctl.errors
-import bkctl.types
 from bkctl.admin.http.autorecovery_routes import AutorecoveryRoutes
 from bkctl.admin.http.bookie_routes import BookieRoutes
 from bkctl.admin.http.cluster_routes import ClusterRoutes
 from bkctl.admin.http.server import HttpServer
-from bkctl.admin.v1 import admin_pb2
 from bkctl.cli.command_tree import CommandNode, nodes
 from bkctl.cli.exit_codes import ExitCode, exit_code_of
 from bkctl.cli.options import SHARED_OPTIONS
 from bkctl.cli.parameters import choices, spellings, takes_value
-from bkctl.client.blocking import BlockingBookKeeper, BlockingLedgerReader, BlockingLedgerWriter
-from bkctl.client.bookkeeper import BookKeeper
-from bkctl.client.reader import LedgerReader, PollResult
-from bkctl.client.recovery import RecoveryReport
-from bkctl.client.settings import ClientSettings
-from bkctl.client.writer import LedgerWriter
-from bkctl.client.writer_adv import LedgerWriterAdv
 from bkctl.config.bookie import ALIASES, BookieSettings
 from bkctl.monitoring import health_codes
-from bkctl.quorum.reads import Entry
 
 GOLDEN_JSON = "tests/golden/data/command_shapes.json"
 GOLDEN_METRICS = "tests/unit/admin/metrics.txt"
-NEEDS = " must be given"
-
-_LIBRARY = (
-    BookKeeper, LedgerWriter, LedgerWriterAdv, LedgerReader, PollResult, RecoveryReport, Entry,
-    ClientSettings, BlockingBookKeeper, BlockingLedgerWriter, BlockingLedgerReader,
-)  # fmt: skip
-_CALLBACKS = {"adds_stored", "add_failed", "channel_lost"}  # channels call these on writers
+REQUIRED = "commands must be given"
 
 
 def offered(top: Path) -> dict[str, list[str]]:
     found = {
         "commands": _commands(),
-        f"commands{NEEDS}": _command_needs(),
+        REQUIRED: _command_needs(),
         "exit codes": (f"{code.name} {code.value}" for code in ExitCode),
         "errors": _errors(),
-        "types": _types(),
-        f"types{NEEDS}": (line for cls in _classes(bkctl.types) for line in _needed(cls.__name__, cls)),
-        "library": (line for cls in _LIBRARY for line in _members(cls)),
-        f"library{NEEDS}": (line for cls in _LIBRARY for line in _member_needs(cls)),
         "configuration": (
             *(each.metadata["key"] for each in fields(BookieSettings) if each.metadata),
             *ALIASES,
         ),
         "health codes": health_codes.EXPLANATIONS,
         "HTTP": _routes(),
-        "gRPC": _schema(),
         "JSON": _json_fields(json.loads((top / GOLDEN_JSON).read_text())),
         "metrics": (top / GOLDEN_METRICS).read_text().splitlines(),
     }
@@ -88,7 +64,7 @@ def _commands() -> Iterator[str]:
 
 
 def _hidden_aliases(node: CommandNode) -> list[click.Option]:
-    """Returns the spellings of visible options that still work although the help omits them."""
+    """Return the aliases of visible options, which the manual lists although the help omits them."""
     visible = {option.name for option in node.options}
     return [p for p in node.command.params if isinstance(p, click.Option) and p.hidden and p.name in visible]
 
@@ -115,53 +91,6 @@ def _errors() -> Iterator[str]:
             yield f"{name}.retriable {value.retriable}"
 
 
-def _types() -> Iterator[str]:
-    for cls in _classes(bkctl.types):
-        if issubclass(cls, enum.Enum):
-            yield from (f"{cls.__name__}.{member.name} {member.value}" for member in cls)
-        else:
-            yield from _members(cls)
-    yield from (name for name, value in vars(bkctl.types).items() if isinstance(value, NewType))
-    yield f"INVALID_ENTRY_ID {bkctl.types.INVALID_ENTRY_ID}"
-
-
-def _classes(module: ModuleType) -> list[Any]:
-    return [
-        value
-        for value in vars(module).values()
-        if getattr(value, "__module__", "") == module.__name__ and inspect.isclass(value)
-    ]
-
-
-def _members(cls: Any) -> Iterator[str]:
-    """Yield a class's attributes, its methods, and their parameter names."""
-    yield cls.__name__
-    for name, value in _public(cls).items():
-        yield f"{cls.__name__}.{name}"
-        if callable(value):
-            yield from (f"{cls.__name__}.{name}({each})" for each in inspect.signature(value).parameters)
-
-
-def _member_needs(cls: Any) -> Iterator[str]:
-    for name, value in _public(cls).items():
-        if callable(value):
-            yield from _needed(f"{cls.__name__}.{name}", value)
-
-
-def _needed(name: str, function: Any) -> Iterator[str]:
-    for parameter in inspect.signature(function).parameters.values():
-        is_variadic = parameter.kind in (parameter.VAR_POSITIONAL, parameter.VAR_KEYWORD)
-        if parameter.default is parameter.empty and not is_variadic:
-            yield f"{name}({parameter.name})"
-
-
-def _public(cls: Any) -> dict[str, Any]:
-    """Return the public members. Dataclass fields map to None instead of their defaults or descriptors."""
-    names = [name for name in dir(cls) if not name.startswith("_") and name not in _CALLBACKS]
-    found = {name: getattr(cls, name) for name in names if not hasattr(tuple, name)}
-    return found | dict.fromkeys((each.name for each in fields(cls)) if is_dataclass(cls) else ())
-
-
 def _routes() -> Iterator[str]:
     parts = (
         BookieRoutes(mock.Mock(), mock.Mock()),
@@ -171,27 +100,6 @@ def _routes() -> Iterator[str]:
     server = HttpServer(mock.Mock(), {path: each for part in parts for path, each in part.handlers.items()})
     app = server._runner.app
     return (route.resource.canonical for route in app.router.routes() if route.resource is not None)
-
-
-def _schema() -> Iterator[str]:
-    """Yield the gRPC schema. Field numbers and types matter on the wire, and names matter to programs."""
-    for service in admin_pb2.DESCRIPTOR.services_by_name.values():
-        for method in service.methods:
-            answer = f"{'stream ' if method.server_streaming else ''}{method.output_type.name}"
-            yield f"{service.full_name}/{method.name} {method.input_type.name} {answer}"
-    waiting = list(admin_pb2.DESCRIPTOR.message_types_by_name.values())
-    while waiting:
-        message = waiting.pop()
-        waiting.extend(message.nested_types)
-        yield from (f"{message.full_name} {each.number} {each.name} {_type(each)}" for each in message.fields)
-        for kind in message.enum_types:
-            yield from (f"{kind.full_name} {value.number} {value.name}" for value in kind.values)
-
-
-def _type(field: FieldDescriptor) -> str:
-    named = field.message_type or field.enum_type
-    name = named.name if named is not None else f"type {field.type}"
-    return f"{name}{' repeated' if field.is_repeated else ''}"
 
 
 def _json_fields(shapes: dict[str, Any]) -> Iterator[str]:

@@ -1,9 +1,9 @@
-"""Describes every public name of the released Python modules, as lines that later versions must keep.
+"""Describes every Python name that the manual documents, as lines that later versions must keep.
 
-    python -m tests.released.python_api
+    python -m tests.released.python_api TOP
 
-prints the description as JSON: a list of lines for each name. A module's public names are those in its
-`__all__`, or else those that it defines without a leading underscore.
+prints the description as JSON: a list of lines for each name on TOP's page of the Python API. A module's
+public names are those in its `__all__`, or else those that it defines without a leading underscore.
 """
 
 import ast
@@ -12,74 +12,48 @@ import functools
 import inspect
 import json
 import logging
+import pkgutil
+import re
 import sys
 import textwrap
 from collections.abc import Callable, Iterator
 from dataclasses import fields, is_dataclass
-from importlib import import_module
 from pathlib import Path
 from types import ModuleType
 from typing import Any, TypeVar
 
-MODULES = (
-    "bkctl.errors",
-    "bkctl.types",
-    "bkctl.client",
-    "bkctl.client.blocking",
-    "bkctl.client.bookkeeper",
-    "bkctl.client.reader",
-    "bkctl.client.recovery",
-    "bkctl.client.settings",
-    "bkctl.client.writer",
-    "bkctl.client.writer_adv",
-    "bkctl.admin.v1.admin_pb2",
-    "bkctl.streams",
-    "bkctl.operations",
-)
-SINGLE_NAMES = ("bkctl.quorum.reads:Entry",)
-# Public methods return these classes. Their members are released, but their modules are not.
-RETURNED = {
-    "BlockingLogReader": "bkctl.streams.blocking",
-    "BlockingLogWriter": "bkctl.streams.blocking",
-    "Gap": "bkctl.streams.reader_state",
-    "Positions": "bkctl.streams.positions",
-    "Subscriber": "bkctl.streams.retention",
-    "Upkeep": "bkctl.streams.retention",
-}
+PAGE = "docs/reference/python-api.md"
 REQUIRED = " is required"
 
 _PROTOCOLS = ("__enter__", "__exit__", "__aenter__", "__aexit__", "__iter__", "__aiter__")
 # Applications construct these, and all dataclasses and named tuples. The library constructs the others.
-_CONSTRUCTED = ("BlockingBookKeeper", "BlockingBookKeeperAdmin", "BlockingLogNamespace")
+_CONSTRUCTED = (
+    "BlockingBookKeeper",
+    "BlockingBookKeeperAdmin",
+    "BlockingLogNamespace",
+    "BlockingTemporaryCluster",
+    "StatisticsCollector",
+    "TemporaryCluster",
+)
 
 
-def public_names() -> Iterator[str]:
-    """Yields `module:name` for each public name of this version, and `:name` for each returned class."""
-    for name in MODULES:
-        if module := _imported(name):
-            yield from (f"{name}:{each}" for each in _defined(module))
-    yield from SINGLE_NAMES
-    yield from (f":{name}" for name, module in RETURNED.items() if _imported(module))
+def public_names(top: Path) -> Iterator[str]:
+    """Yields the full name of everything that the page of the Python API expands."""
+    for name in re.findall(r"^::: (\S+)", (top / PAGE).read_text(), re.MULTILINE):
+        if inspect.ismodule(value := pkgutil.resolve_name(name)):
+            yield from (f"{name}.{each}" for each in _defined(value))
+        else:
+            yield name
 
 
 def describe(public_name: str) -> list[str]:
     """Returns the lines for one of `public_names`. Raises ImportError or AttributeError if it has gone."""
-    module, _, name = public_name.partition(":")
-    value = getattr(import_module(module or RETURNED[name]), name)
-    if module.endswith("_pb2"):  # `offered` describes the schema
-        return []
+    value = pkgutil.resolve_name(public_name)
     if inspect.isclass(value):
         return sorted(set(_class(value)))
     if inspect.isfunction(value):
         return sorted(_signature("", value))
     return sorted(f"has key {key}" for key in value) if isinstance(value, dict) else []
-
-
-def _imported(name: str) -> ModuleType | None:
-    try:
-        return import_module(name)
-    except ModuleNotFoundError:  # a later release added it
-        return None
 
 
 def _defined(module: ModuleType) -> list[str]:
@@ -104,8 +78,7 @@ def _class(cls: Any) -> Iterator[str]:
         yield from (f".{member.name} = {member.value}" for member in cls)
         return
     if is_dataclass(cls) or issubclass(cls, tuple) or cls.__name__ in _CONSTRUCTED:
-        # Settings are passed by keyword: the two first releases already differ in their order.
-        by_keyword = cls.__name__ == "ClientSettings"
+        by_keyword = cls.__name__ == "ClientSettings"  # the manual gives its fields no order
         yield from (line for line in _signature("", cls) if not (by_keyword and " is argument " in line))
     if is_dataclass(cls):
         yield from (f".{each.name}" for each in fields(cls) if each.name[0] != "_")
@@ -145,5 +118,7 @@ def _signature(name: str, function: Callable[..., object]) -> Iterator[str]:
 
 
 if __name__ == "__main__":
-    json.dump({name: describe(name) for name in sorted(public_names())}, sys.stdout, indent=0)
+    json.dump(
+        {name: describe(name) for name in sorted(public_names(Path(sys.argv[1])))}, sys.stdout, indent=0
+    )
     print()

@@ -17,6 +17,7 @@ from bkctl.__main__ import main
 from tests.released.bookies import Bookies, environment_of
 
 HERE = Path(__file__).parent
+INTERFACES = HERE / "interfaces"  # those of the last release
 PLACE = "/the/place/of/the/store"  # a placeholder for the store's path
 VERSIONS = sorted(path.name for path in HERE.glob("v*") if path.is_dir())
 

@@ -1,48 +1,27 @@
-"""What a release offered to programs and scripts is offered today; there may be more."""
+"""The documented interfaces of the last release are offered today; there may be more."""
 
 import json
 
 import pytest
 
-from tests.released.accepted import accepted
-from tests.released.offered import NEEDS, offered
-from tests.released.stored import HERE, VERSIONS
+from tests.released.offered import REQUIRED, offered
+from tests.released.stored import HERE, INTERFACES
 
 TODAY = offered(HERE.parents[1])
-KINDS = [kind for kind in TODAY if not kind.endswith(NEEDS)]
+RELEASED = json.loads((INTERFACES / "offered.json").read_text())
 
 
-def frozen(version: str, kind: str) -> set[str]:
-    lines = json.loads((HERE / version / "offered.json").read_text())[kind]
-    assert lines, kind
-    return set(lines)
+@pytest.mark.parametrize("kind", [kind for kind in RELEASED if kind != REQUIRED])
+def test_nothing_has_gone(kind):
+    assert RELEASED[kind]
+    assert sorted(set(RELEASED[kind]) - set(TODAY[kind])) == []
 
 
-@pytest.mark.parametrize("kind", KINDS)
-@pytest.mark.parametrize("version", VERSIONS)
-def test_nothing_has_gone(version: str, kind: str) -> None:
-    assert sorted(frozen(version, kind) - set(TODAY[kind])) == []
+def test_a_released_command_gains_no_required_argument():
+    more = sorted(set(TODAY[REQUIRED]) - set(RELEASED[REQUIRED]))
+    assert [line for line in more if command_of(line) in RELEASED["commands"]] == []
 
 
-@pytest.mark.parametrize("kind", [kind for kind in KINDS if kind + NEEDS in TODAY])
-@pytest.mark.parametrize("version", VERSIONS)
-def test_no_more_must_be_given(version: str, kind: str) -> None:
-    """Existing commands and functions gain no required arguments, but new ones may have any."""
-    new_names = set(TODAY[kind]) - frozen(version, kind)
-    more = set(TODAY[kind + NEEDS]) - frozen(version, kind + NEEDS)
-    assert [line for line in sorted(more) if name_of(line) not in new_names] == []
-
-
-@pytest.mark.parametrize("version", VERSIONS)
-def test_hidden_commands_and_options_are_still_accepted(version):
-    released, today = json.loads((HERE / version / "accepted.json").read_text()), accepted()
-    assert "bkctl ledger list" in released
-    gone = {
-        command: set(options.split()) - today.get(command, set()) for command, options in released.items()
-    }
-    assert {command: options for command, options in gone.items() if options} == {}
-
-
-def name_of(line: str) -> str:
-    """As in `bkctl ledger show argument 1`, `bkctl shell readledger -l`, `BookKeeper.append(payload)`."""
-    return line.partition("(")[0].partition(" argument ")[0].partition(" -")[0]
+def command_of(line):
+    """As in `bkctl ledger show argument 1` and `bkctl shell readledger -l`."""
+    return line.partition(" argument ")[0].partition(" -")[0]

@@ -1,25 +1,17 @@
-"""Every public Python name of a release still exists, and accepts the calls that it accepted then."""
+"""Every documented Python name of the last release still exists, and accepts the same calls."""
 
-import functools
 import json
 
-import pytest
-
 from tests.released.python_api import REQUIRED, describe
-from tests.released.stored import HERE, VERSIONS
+from tests.released.stored import INTERFACES
 
-describe_today = functools.cache(describe)  # most names belong to several releases
-
-
-def released(version: str) -> dict[str, list[str]]:
-    found: dict[str, list[str]] = json.loads((HERE / version / "python_api.json").read_text())
-    return found
+RELEASED = json.loads((INTERFACES / "python_api.json").read_text())
 
 
 def breaks(name: str, before: list[str]) -> list[str]:
     """Lists what has gone from `name`, and the parameters that its released functions newly require."""
     try:
-        today = describe_today(name)
+        today = describe(name)
     except ImportError, AttributeError:
         return [f"{name} has gone"]
     functions = {line.partition("(")[0] for line in before if "(" in line}
@@ -32,22 +24,20 @@ def breaks(name: str, before: list[str]) -> list[str]:
     return [f"{name}{line}" for line in gone + required]
 
 
-@pytest.mark.parametrize("version", VERSIONS)
-def test_every_released_name_is_compatible(version: str) -> None:
-    assert [line for name, before in released(version).items() for line in breaks(name, before)] == []
+def test_every_released_name_is_compatible() -> None:
+    assert [line for name, before in RELEASED.items() for line in breaks(name, before)] == []
 
 
 def test_constants_methods_and_attributes_are_recorded() -> None:
-    assert "has key -11" in released("v1")["bkctl.errors:BY_CODE"]
-    assert {".ledger_id", ".read(last) is argument 2"} <= set(
-        released("v1")["bkctl.client.reader:LedgerReader"]
-    )
-    assert ".reader(subscriber_id)" in released("v2")["bkctl.streams:LogNamespace"]
+    assert "has key -11" in RELEASED["bkctl.errors.BY_CODE"]
+    assert {".ledger_id", ".read(last) is argument 2"} <= set(RELEASED["bkctl.client.LedgerReader"])
+    assert "(bookies)" in RELEASED["bkctl.testing.TemporaryCluster"]
+    assert ".add" in RELEASED["bkctl.client.prometheus.StatisticsCollector"]
 
 
 def test_breaks_are_reported() -> None:
-    assert breaks("bkctl.errors:Gone", []) == ["bkctl.errors:Gone has gone"]
-    assert breaks("bkctl.types:Address", [".gone"]) == ["bkctl.types:Address.gone"]
-    assert breaks("bkctl.types:Address", ["(host)", f"(host){REQUIRED}"]) == [
-        f"bkctl.types:Address(port){REQUIRED}"
+    assert breaks("bkctl.errors.Gone", []) == ["bkctl.errors.Gone has gone"]
+    assert breaks("bkctl.types.Address", [".gone"]) == ["bkctl.types.Address.gone"]
+    assert breaks("bkctl.types.Address", ["(host)", f"(host){REQUIRED}"]) == [
+        f"bkctl.types.Address(port){REQUIRED}"
     ]

@@ -45,12 +45,12 @@ Not run:
   make test-all      every suite, including long tests and those with Apache BookKeeper and Pulsar"""
 _NOT_COMPILED = "  make test          the C extension, once a C23 compiler and Python's headers are installed"
 
-# The files in tests/released never change, so they get no markers. The default tier checks the interfaces
-# of all releases, and runs real bookies on the data of the oldest and the newest one.
+# Of tests/released, the default tier checks the interfaces, and runs real bookies on the data of the oldest
+# and the newest release.
 _RELEASED = TESTS / "released"
 _NEWEST = max(int(path.name[1:]) for path in _RELEASED.glob("v[0-9]*"))
 _RELEASED_IN_DEFAULT_TIER = re.compile(
-    rf"test_(offered|python_api)\.py::|::test_(every_ledger_is_read_\w+|its_program_runs)\[v(1|{_NEWEST})\]"
+    rf"test_(offered|python_api)\.py::|::test_(every_ledger_is_read|a_program_writes)\w+\[v(1|{_NEWEST})\]"
 )
 
 

@@ -1,3 +1,3 @@
 """Tests of upgrades from the previous release, and of rollbacks to it."""
 
-PREVIOUS_RELEASE = "3cca71a9"
+PREVIOUS_RELEASE = "4097dcb7"

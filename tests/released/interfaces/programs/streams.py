@@ -1,17 +1,17 @@
-"""A program for what version 2 added to the library: python program.py METADATA_URI, with three bookies."""
+"""Uses `bkctl.streams` as documented: python streams.py METADATA_URI, with three bookies."""
 
 import asyncio
 import logging
 import sys
 from collections.abc import Awaitable
 
-from bkctl.client import BlockingBookKeeper, BookKeeper, ClientSettings, LedgerReader, LedgerWriter
+from prometheus_client import CollectorRegistry
+
+from bkctl.client.prometheus import StatisticsCollector
 from bkctl.errors import (
     BadInputError,
     BkctlError,
     ConflictError,
-    LedgerClosedError,
-    LedgerFencedError,
     NotFoundError,
     RecordsGoneError,
     StreamTakenError,
@@ -31,9 +31,9 @@ from bkctl.streams import (
     LogRecord,
     WriterOptions,
 )
-from bkctl.types import EntryId
 
 PATH = "/program"
+STREAM = "shop/orders"
 
 
 async def raised(wanted: type[BkctlError], awaitable: Awaitable[object]) -> BkctlError:
@@ -46,22 +46,6 @@ async def raised(wanted: type[BkctlError], awaitable: Awaitable[object]) -> Bkct
 
 async def payloads(reader: LogReader) -> list[bytes]:
     return [record.payload async for record in reader]
-
-
-async def ledgers(uri: str) -> None:
-    async with await BookKeeper.connect(uri, open_timeout_ms=60_000, copies_linger_ms=1_000) as bk:
-        assert isinstance(bk.settings, ClientSettings)
-        old: LedgerWriter = await bk.create_ledger()
-        await old.wait_writable()
-        await old.append_many([b"one", b"two"])
-        follower: LedgerReader = await bk.open_ledger_no_recovery(old.ledger_id)
-        (entry,) = await follower.read_unconfirmed(EntryId(1), EntryId(1))
-        assert entry.payload == b"two"
-        assert await follower.try_read_last_add_confirmed() <= 1
-        await follower.close()
-        await bk.recover_ledger(old.ledger_id)
-        await raised(LedgerFencedError, old.add(b"late"))
-        assert isinstance(await raised(LedgerFencedError, old.add(b"later")), LedgerClosedError)
 
 
 async def write_and_read(logs: LogNamespace) -> None:
@@ -90,7 +74,7 @@ async def write_and_read(logs: LogNamespace) -> None:
     assert await payloads(await logs.reader("a", subscriber_id="billing")) == [b"1", b"2", b"3"]
     assert await logs.upkeep("a").subscribers() == [("billing", first)]
     await logs.truncate("a", third)
-    assert await logs.positions("a").oldest() == third
+    assert await payloads(await logs.reader("a")) == [b"2", b"3"]
     await raised(RecordsGoneError, payloads(await logs.reader("a", subscriber_id="billing")))
     skipping = await logs.reader("a", subscriber_id="billing", skip_gaps=True)
     assert await payloads(skipping) == [b"2", b"3"]
@@ -113,7 +97,6 @@ async def take_over_and_follow(logs: LogNamespace) -> None:
 
 
 async def main(uri: str) -> None:
-    await ledgers(uri)
     await raised(NotFoundError, LogNamespace.open(uri, PATH))
     shape = LedgerShape(ensemble_size=3, write_quorum_size=2, ack_quorum_size=2, password=b"secret")
     async with await LogNamespace.open(uri, PATH, bind=True, shape=shape, add_timeout_ms=30_000) as logs:
@@ -122,8 +105,6 @@ async def main(uri: str) -> None:
 
 
 def without_asyncio(uri: str) -> None:
-    with BlockingBookKeeper(uri) as bk, bk.create_ledger() as ledger:
-        assert ledger.append(b"hello") == 0
     with BlockingLogNamespace(uri, PATH, bind=True) as logs:
         assert logs.create("c")
         with logs.writer("c", take_over=True) as writer:
@@ -138,7 +119,46 @@ def without_asyncio(uri: str) -> None:
         logs.delete("c")
 
 
+def append_to_a_stream(uri: str) -> None:
+    with BlockingLogNamespace(uri) as logs:
+        logs.create("batches")
+        with logs.writer("batches") as writer:
+            writer.append(b"one")
+            writer.append_many([b"two", b"three"], atomic=True)
+            writer.flush()
+        assert writer.closed
+        with logs.reader("batches") as reader:
+            assert [each.payload for batch in reader.batches() for each in batch] == [
+                b"one",
+                b"two",
+                b"three",
+            ]
+
+
+def read_own_writes(logs: BlockingLogNamespace) -> None:
+    with logs.writer(STREAM, options=WriterOptions(max_outage_ms=60_000)) as writer:
+        writer.write(b"one")
+        writer.wait_visible()
+        with logs.reader(STREAM) as reader:
+            assert [record.payload for record in reader.poll(timeout_ms=60_000)] == [b"one"]
+            assert reader.poll(timeout_ms=1) == []
+            assert not reader.ended
+    assert logs.streams("shop") == [STREAM]
+
+
+def export_statistics(logs: BlockingLogNamespace) -> None:
+    assert logs.statistics().records_read == 1
+    registry, collector = CollectorRegistry(), StatisticsCollector()
+    registry.register(collector)
+    collector.add("shop", logs)
+    assert registry.get_sample_value("bkctl_client_written_records_total", {"client": "shop"}) == 1
+
+
 if __name__ == "__main__":
     logging.getLogger("bkctl").setLevel(logging.ERROR)  # the store's racks are uneven, which is a warning
     asyncio.run(main(sys.argv[1]))
     without_asyncio(sys.argv[1])
+    append_to_a_stream(sys.argv[1])
+    with BlockingLogNamespace(sys.argv[1]) as namespace:
+        read_own_writes(namespace)
+        export_statistics(namespace)

@@ -1,11 +1,11 @@
-"""A program for the library of version 1: python program.py METADATA_URI, with three bookies or more."""
+"""Uses `bkctl.client` as documented: python ledgers.py METADATA_URI, with three bookies or more."""
 
 import asyncio
+import logging
 import sys
 from collections.abc import Awaitable
 
-from bkctl.client.blocking import BlockingBookKeeper
-from bkctl.client.bookkeeper import BookKeeper
+from bkctl.client import BlockingBookKeeper, BookKeeper, ClientSettings, LedgerReader, LedgerWriter
 from bkctl.errors import (
     BadInputError,
     BkctlError,
@@ -51,6 +51,9 @@ SETTINGS = {
     "read_batch_entries": 500,
     "read_batch_bytes": 1 << 20,
     "read_ahead_batches": 4,
+    "open_timeout_ms": 60_000,
+    "copies_linger_ms": 1_000,
+    "slow_bookie_ms": 0,
 }
 
 
@@ -79,7 +82,7 @@ async def write_and_follow(bk: BookKeeper) -> None:
         ack_quorum_size=1,
         digest_type=DigestType.MAC,
         password=b"secret",
-        custom_metadata={"application": b"of version 1"},
+        custom_metadata={"application": b"shop"},
     )
     follower = await bk.open_ledger_no_recovery(ledger.ledger_id, b"secret")
     assert (follower.last_add_confirmed, follower.closed) == (INVALID_ENTRY_ID, False)
@@ -101,7 +104,7 @@ async def write_and_follow(bk: BookKeeper) -> None:
         assert (metadata.state, metadata.closed) == (MetadataState.CLOSED, True)
         assert (metadata.last_entry_id, metadata.length) == (2, 11)
         assert (metadata.digest_type, metadata.password) == (DigestType.MAC, b"secret")
-        assert metadata.custom_metadata == {"application": b"of version 1"}
+        assert metadata.custom_metadata == {"application": b"shop"}
         assert metadata.segments == (Segment(EntryId(0), metadata.last_segment.ensemble),)
         (entry,) = await reader.read(EntryId(2), EntryId(2))
         assert (entry.payload, entry.length) == (b"three", 11)
@@ -135,10 +138,39 @@ async def take_over(bk: BookKeeper) -> None:
     assert set(report.lac_by_bookie) <= set(ledger.metadata.last_segment.ensemble)
     assert len(report.lac_by_bookie) >= 2  # a recovery does not wait for the third response
     assert report.entries_rewritten <= 5
-    # Two fenced bookies refuse an entry that the third may have stored: so this is not the ledger from above.
     fenced = await bk.create_ledger()
     await bk.fence_ledger(fenced.ledger_id)
     await raised(LedgerFencedError, fenced.add(b"refused"))
+
+
+async def read_unconfirmed(bk: BookKeeper) -> None:
+    assert isinstance(bk.settings, ClientSettings)
+    old: LedgerWriter = await bk.create_ledger()
+    await old.wait_writable()
+    await old.append_many([b"one", b"two"])
+    follower: LedgerReader = await bk.open_ledger_no_recovery(old.ledger_id)
+    (entry,) = await follower.read_unconfirmed(EntryId(1), EntryId(1))
+    assert entry.payload == b"two"
+    assert await follower.try_read_last_add_confirmed() <= 1
+    await follower.close()
+    await bk.recover_ledger(old.ledger_id)
+    await raised(LedgerFencedError, old.add(b"late"))
+    assert isinstance(await raised(LedgerFencedError, old.add(b"later")), LedgerClosedError)
+
+
+def write_with_chosen_ids(uri: str) -> int:
+    with BlockingBookKeeper(uri) as bk, bk.create_ledger_adv() as ledger:
+        ledger.add(b"zero", 0)
+        ledger.add(b"one", 1)
+        assert (ledger.last_add_pushed, ledger.length, ledger.closed) == (1, 7, False)
+        return ledger.ledger_id
+
+
+async def read_in_batches(uri: str, ledger_id: int) -> None:
+    async with await BookKeeper.connect(uri) as bk:
+        reader = await bk.open_ledger_no_recovery(ledger_id, follows=False)
+        assert [each async for batch in reader.payloads() for each in batch] == [b"zero", b"one"]
+        assert [each.entry_id async for batch in reader.batches(1) for each in batch] == [1]
 
 
 async def main(uri: str) -> None:
@@ -147,6 +179,7 @@ async def main(uri: str) -> None:
         await write_and_follow(bk)
         await choose_ids(bk)
         await take_over(bk)
+        await read_unconfirmed(bk)
         await raised(NotEnoughBookiesError, bk.create_ledger(ensemble_size=100))
     await raised(ClientClosedError, bk.create_ledger())
     await raised(BadInputError, BookKeeper.connect(uri, no_such_setting=1))
@@ -179,5 +212,7 @@ def without_asyncio(uri: str) -> None:
 
 
 if __name__ == "__main__":
+    logging.getLogger("bkctl").setLevel(logging.ERROR)  # the store's racks are uneven, which is a warning
     asyncio.run(main(sys.argv[1]))
+    asyncio.run(read_in_batches(sys.argv[1], write_with_chosen_ids(sys.argv[1])))
     without_asyncio(sys.argv[1])
