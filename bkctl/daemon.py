@@ -13,6 +13,7 @@ from bkctl import native
 from bkctl.admin.reload_socket import serve_reloads
 from bkctl.client.config_check import log_warnings, own_client_warning, with_usable_client_key
 from bkctl.config.bookie import BookieSettings
+from bkctl.config.default_directories import require_directories
 from bkctl.config.security import client_conf_of
 from bkctl.config.temporary import TEMPORARY_RISK, temporary_directories
 from bkctl.errors import BadInputError, BookieExitCode, BookieStartError, CorruptDataError, MetadataStoreError
@@ -91,6 +92,11 @@ def run_bookie(
         return _fail_startup(
             sys.stderr.write, "; ".join(settings.startup_errors), BookieExitCode.CONFIGURATION
         )
+    try:
+        trial = f"add -j DIR and -l DIR, or try a standalone bookie: {Command('bookie start --standalone')}"
+        require_directories(settings, trial if settings.source.file is None else "")
+    except BadInputError as error:
+        return _fail_startup(sys.stderr.write, str(error), BookieExitCode.CONFIGURATION)
     build_id()  # before an upgrade can replace the files
     use_one_malloc_arena()
     sys.setswitchinterval(_SWITCH_INTERVAL_S)

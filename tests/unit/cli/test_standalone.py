@@ -11,7 +11,6 @@ import pytest
 from bkctl.config.bookie import BookieSettings
 from bkctl.config.contexts import read_contexts
 from bkctl.errors import BookieExitCode
-from bkctl.localcluster.state import ClusterState, write_state
 from tests.unit.cli.conftest import Bkctl
 
 pytestmark = pytest.mark.slow
@@ -41,7 +40,6 @@ def started(home: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Star
         BookieSettings,
         journal_directories=(str(tmp_path / "bk-txn"),),
         ledger_directories=(str(tmp_path / "bk-data"),),
-        advertised_address="127.0.0.1",
     )
     monkeypatch.setattr("bkctl.daemon.run_bookie", run_bookie)
     monkeypatch.setattr("bkctl.cli.commands.bookie.standalone.BookieSettings", defaults)
@@ -80,7 +78,6 @@ def test_a_specified_cluster_is_joined(
     result = bkctl("bookie", "start", *words.get(how, []))
     assert (result.code, started[0].metadata_uri) == (0, uri)
     assert (started[0].ledger_directories, home.exists()) == (("/tmp/bk-data",), False)
-    assert ("--standalone" in result.err) == (how not in words)
 
 
 @pytest.mark.parametrize(
@@ -123,18 +120,6 @@ def test_another_clusters_context_is_not_overwritten(bkctl: Bkctl, uri: str, sta
     result = bkctl("bookie", "start", "--standalone")
     assert f"ledger write -u {shlex.quote(started[0].metadata_uri)}\n" in result.err
     assert read_contexts().get("standalone").metadata_uri == uri
-
-
-def test_on_a_local_cluster_it_prints_commands_that_work(
-    bkctl: Bkctl, uri: str, tmp_path: Path, started: Started
-) -> None:
-    write_state(tmp_path, ClusterState(uri, ()))
-    assert bkctl("context", "add", "local", uri).code == bkctl("context", "use", "local").code == 0
-    result = bkctl("bookie", "start")
-    assert (result.code, started) == (BookieExitCode.CONFIGURATION, [])
-    assert "bkctl bookie start --standalone" in result.err
-    advised = bkctl(*shlex.split(result.err.rpartition(": bkctl ")[2]), "--dry-run", "-C", "local")
-    assert advised.out.startswith("dry run: this adds bookie 1")
 
 
 def test_a_lost_metadata_store_is_not_replaced_by_an_empty_one(

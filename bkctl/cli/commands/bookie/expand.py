@@ -39,10 +39,12 @@ def expand(local: BookieOptions) -> None:
     determine its directory. It then prints the commands that move a directory to the new disk, or that run a
     second bookie there.
     """
+    from bkctl.config.default_directories import require_directories
     from bkctl.operations.bookies.expand import plan_expansion
     from bkctl.operations.bookies.new_disk import describe_new_disk
 
     loaded = local.load()
+    require_directories(loaded)
     identity = resolve_own_bookie_id(loaded)
     global_options().changes_metadata = not is_dry_run()
     plan = run_on_store(loaded.metadata_uri, lambda store: plan_expansion(store, identity, loaded))

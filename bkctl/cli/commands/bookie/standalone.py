@@ -14,7 +14,7 @@ from bkctl.cli.local_context import adopt_local_cluster
 from bkctl.cli.options import global_options
 from bkctl.config.bookie import BookieSettings
 from bkctl.config.contexts import Context, edit_contexts
-from bkctl.errors import BadInputError, BkctlError, BookieStartError
+from bkctl.errors import BadInputError, BkctlError
 from bkctl.localcluster.standalone import Standalone, used_directories
 from bkctl.runtime.advice import Command
 
@@ -49,8 +49,6 @@ def choose_standalone(*, requested: bool, configured: bool, settings: list[str])
                 " options that specify them"
             )
     elif other is not None:
-        if not (options.metadata_uri or options.context or settings):
-            _explain_joining(other)
         return None
     elif selected is None and os.environ.get("BOOKIE_CONF"):
         raise BadInputError(
@@ -71,27 +69,6 @@ def _selected_cluster() -> Context | None:
         return None if context.bookie_conf else context
     except BadInputError:  # none is specified
         return None
-
-
-def _explain_joining(context: Context) -> None:
-    """Report which cluster the bookie joins. Raises BadInputError if it cannot join that local cluster."""
-    from bkctl.localcluster.state import directory_of, read_state
-    from bkctl.server.identity import bookie_address
-
-    cluster = f"context '{context.name}'" if context.name else "BKCTL_METADATA_URI"
-    alone = f"for a standalone bookie: {Command('bookie start --standalone')}"
-    try:
-        read_state(directory_of(context.metadata_uri))
-        bookie_address(BookieSettings(), 0)
-    except BookieStartError:
-        raise BadInputError(
-            f"{cluster} is a local cluster, whose bookies '{Command('cluster up')}' starts; {alone}; to "
-            f"start a stopped bookie: {Command('cluster bookie start BOOKIE')}; to add one: "
-            f"{Command('cluster bookie add')}"
-        ) from None
-    except BkctlError, OSError:  # it is not a local cluster
-        pass
-    note(f"joining the cluster of {cluster} with the default settings; {alone}")
 
 
 def announce_standalone(standalone: Standalone, instance_id: str) -> None:

@@ -142,12 +142,14 @@ def diff(
     and everything else matches.
     """
     from bkctl.config.bookie import all_directories, configured_cookie
+    from bkctl.config.default_directories import require_directories
     from bkctl.config.relative import find_unused
     from bkctl.offline.cookies import compare_cookies, version_source
 
     if local.conf is None and not (local.journals and local.ledgers):
         raise BadInputError("no directories named; give -c FILE, or -j DIR and -l DIR")
     loaded = local.load(without_metadata=True)
+    require_directories(loaded)
     identity = _identity(loaded, bookie if local.conf is None and local.port is None else None)
     stored, instance_id = run(fetch_cookie(loaded.metadata_uri, bookie or identity))
     directories = {name: version_source(name) for name in all_directories(loaded)}

@@ -1,0 +1,40 @@
+"""Keeps a new bookie out of the default directories, which are below /tmp.
+
+They are the defaults only so that a bookie that already has its data there still starts.
+"""
+
+from pathlib import Path
+
+from bkctl.config.bookie import BookieSettings, directories_by_key
+from bkctl.errors import BadInputError
+
+DEFAULT_LIMIT = "a default directory below /tmp applies only if it already holds a bookie's data"
+
+
+def missing_directory_keys(settings: BookieSettings) -> list[str]:
+    """Return the keys that must be set, because their default directory has no cookie. Blocks."""
+    return [
+        key
+        for key, names in directories_by_key(settings).items()
+        if key not in settings.origins and not all(map(may_have_cookie, names))
+    ]
+
+
+def require_directories(settings: BookieSettings, otherwise: str = "") -> None:
+    """Raise BadInputError if a default directory has no cookie. `otherwise` is further advice. Blocks."""
+    if keys := missing_directory_keys(settings):
+        advice = f"set {' and '.join(keys)} to permanent storage, because {DEFAULT_LIMIT}"
+        raise BadInputError(f"{advice}; {otherwise}" if otherwise else advice)
+
+
+def may_have_cookie(name: str) -> bool:
+    """Return False if a directory certainly has no cookie. Blocks."""
+    for version in (Path(name, "current", "VERSION"), Path(name, "VERSION")):  # the latter in old layouts
+        try:
+            version.stat()
+        except FileNotFoundError, NotADirectoryError:
+            continue
+        except OSError:  # a failed disk or a missing permission, which other checks report
+            pass
+        return True
+    return False
