@@ -32,7 +32,7 @@ from bkctl.metadata.store import MetadataStore
 from bkctl.runtime.histogram import Histogram
 from bkctl.types import BookieId, LedgerId, LedgerMetadata
 from tests.interop.apache import Apache, JavaAutoRecovery, forget, resolve
-from tests.support.bookie_process import BookieProcess, bkctl
+from tests.support.bookie_process import NO_RECOVERY_DELAY, BookieProcess, bkctl
 from tests.support.polling import eventually
 from tests.support.zookeeper_server import ZooKeeperServer
 
@@ -60,7 +60,7 @@ def _worker(side: str, apache: Apache, uri: str, home: Path) -> _JavaWorker | Bo
     if side == APACHE:
         return _JavaWorker(apache, uri, home, {})
     process = BookieProcess(uri, home, "autorecovery")
-    process.verb, process.arguments = ("autorecovery", "start"), ["-u", uri]
+    process.verb, process.arguments = ("autorecovery", "start"), ["-u", uri, "--set", NO_RECOVERY_DELAY]
     return process
 
 

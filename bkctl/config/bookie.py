@@ -100,10 +100,13 @@ class BookieSettings(SecuritySettings):
 
     journal_directories: tuple[str, ...] = _setting("journalDirectories", ("/tmp/bk-txn",))
     """The journal directories, where each add is synced before it is acknowledged. If this key is not set,
-    `journalDirectory` is used.
+    `journalDirectory` is used. A new bookie needs one of them, because the default applies only if that
+    directory already has a cookie.
     """
     ledger_directories: tuple[str, ...] = _setting("ledgerDirectories", ("/tmp/bk-data",))
-    """The directories for entry logs."""
+    """The directories for entry logs. A new bookie needs this key, because the default applies only if that
+    directory already has a cookie.
+    """
     index_directories: tuple[str, ...] = _setting("indexDirectories", ())
     """The index directories, one for each of `ledgerDirectories`. Empty: the ledger directories."""
     same_disk_allowed: bool = _setting("allowMultipleDirsUnderSameDiskPartition", True)
@@ -394,11 +397,15 @@ class BookieSettings(SecuritySettings):
     RocksDB decides. `auto`: an index is compacted soon after ledgers are deleted.
     """
 
-    autorecovery: bool = _setting("autoRecoveryDaemonEnabled", False)
-    """Run autorecovery inside this bookie, as `bkctl autorecovery start` does in its own process."""
-    lost_bookie_delay_s: int = _setting("lostBookieRecoveryDelay", 0)
+    autorecovery: bool = _setting("autoRecoveryDaemonEnabled", True)
+    """Run autorecovery inside this bookie, as `bkctl autorecovery start` does in its own process. Apache
+    BookKeeper's default is `false`.
+    """
+    # Covers the detection of a hang, the restart, systemd's 90 s for a missing disk, and the journal replay.
+    lost_bookie_delay_s: int = _setting("lostBookieRecoveryDelay", 300)
     """How many seconds one bookie may be unavailable before its ledgers are re-replicated. Only a cluster's
-    first auditor reads this key; afterwards the value is in the metadata store.
+    first auditor reads this key; afterwards the value is in the metadata store. Apache BookKeeper's default
+    is 0, with which every restart starts a re-replication.
     """
     audit_interval_s: int = _setting("auditorPeriodicBookieCheckInterval", 86_400, reloadable=True)
     """The interval in seconds of the auditor's periodic bookie check over all ledgers. 0 or less:
@@ -523,9 +530,6 @@ def _settings(found: ConfigValues, source: SettingsSource) -> BookieSettings:
         values.setdefault("zk_timeout_ms", _OXIA_SESSION_MS)
     warnings, startup_errors = _check_other_keys(found)
     startup_errors += provider_errors
-    for key in ("journalDirectories", "ledgerDirectories"):
-        if key in found.assignments and key not in origins:
-            warnings.append(f"{found.text(key)[1]}: {key} is empty, so its default below /tmp applies")
     if not values.get("journal_write_data", True):
         warnings.append("journalWriteData=false: bkctl always journals every entry")
     if (permitted := values.get("permitted_users", ())) and (user := _user()) not in permitted:

@@ -104,8 +104,10 @@ class LocalBookie:
 
     def _words(self, count: int) -> list[str]:
         settings = ["allowLoopback=true", "bkctl.refuseStrangers=true", "bkctl.sharedDisk=true"]
-        if self._lost_after_s is not None:
-            settings += ["autoRecoveryDaemonEnabled=true", f"lostBookieRecoveryDelay={self._lost_after_s}"]
+        if self._lost_after_s is None:
+            settings.append("autoRecoveryDaemonEnabled=false")
+        else:
+            settings.append(f"lostBookieRecoveryDelay={self._lost_after_s}")
         defaults = BookieSettings(autorecovery=self._lost_after_s is not None, tls=bool(self._conf))
         if total_bytes := total_among(count, defaults, find_memory_limit()):
             settings.append(f"{TOTAL_KEY}={total_bytes}")

@@ -459,10 +459,11 @@ def _check_auditor(replication: Replication, bookies: tuple[Bookie, ...]) -> Ite
         bookie.current_statistics.uptime_ms for bookie in bookies if bookie.current_statistics is not None
     ]
     severity, text = Severity.WARNING, NOT_RUNNING
-    if not replication.audited:
-        severity = Severity.INFO
-    elif any(uptime_ms is not None and uptime_ms < ELECTION_GRACE_MS for uptime_ms in uptimes_ms):
+    is_starting = any(uptime_ms is not None and uptime_ms < ELECTION_GRACE_MS for uptime_ms in uptimes_ms)
+    if replication.audited and is_starting:  # the previous auditor's session may not have expired yet
         severity, text = Severity.INFO, ELECTION_PENDING
+    elif len(bookies) <= 1:  # no other bookie could receive replicas
+        severity = Severity.INFO
     yield Problem("AUDITOR_MISSING", severity, "", text)
 
 
@@ -562,6 +563,10 @@ def _check_ledgers(snapshot: Snapshot) -> Iterator[Problem]:
     for missing in () if counts is None else counts.missing_stream_ledgers:
         text = f"ledger {missing.ledger_id} does not exist ({missing.owner}), so its records cannot be read"
         yield Problem("STREAM_LEDGER_MISSING", Severity.ERROR, missing.stream, text)
+    if counts is not None and counts.stay_in_recovery:
+        ledgers_stay = count_of(counts.stay_in_recovery, "ledger stays", "ledgers stay")
+        text = f"{ledgers_stay} in recovery, so the last entries cannot be read"
+        yield Problem("LEDGERS_IN_RECOVERY", Severity.WARNING, "", text)
     if counts is not None and counts.single_replica and len(snapshot.bookies) > 1:
         ledgers_have = count_of(counts.single_replica, "closed ledger has", "closed ledgers have")
         yield Problem("LEDGERS_SINGLE_REPLICA", Severity.INFO, "", f"{ledgers_have} a write quorum of 1")

@@ -335,8 +335,7 @@ _ALL = (
         Severity.WARNING,
         "No autorecovery process is running, or none has a session. Lost bookies are not detected, and their "
         "ledgers stay under-replicated. Set autoRecoveryDaemonEnabled=true on the bookies, or run "
-        "autorecovery as a process of its own. If the cluster never had an auditor, this is only "
-        "informational.",
+        "autorecovery as a process of its own. In a cluster of one bookie, this is only informational.",
         action="run '{}' as a service, or set autoRecoveryDaemonEnabled=true on the bookies",
         action_words="autorecovery start",
     ),
@@ -626,10 +625,20 @@ _ALL = (
         action_words="bookie maintenance stop {subject}",
     ),
     Explanation(
+        "LEDGERS_IN_RECOVERY",
+        Severity.WARNING,
+        "The recovery of some ledgers has failed or was interrupted, or they were open at the time of a "
+        "restored backup. Their writers cannot continue, and a read up to their end can fail until a "
+        "recovery has closed them. `bkctl ledger diagnose` explains a recovery that fails.",
+        "ledger list --state in_recovery",
+        action="close these ledgers with '{}'",
+        action_words="ledger recover LEDGER",
+    ),
+    Explanation(
         "LEDGERS_SINGLE_REPLICA",
         Severity.INFO,
         "Some closed ledgers have only one replica of each entry, although the cluster has several bookies. "
-        "Their writers asked for that, or created them while only one bookie was writable. Re-replication "
+        "Their writers asked for that, or created them while the cluster had one bookie. Re-replication "
         "never raises a write quorum, so export these ledgers and import them with a larger one.",
         "ledger list --filter write_quorum_size=1",
         action="export the ledgers that need more replicas, and import them with a larger write quorum",

@@ -88,6 +88,7 @@ class Production:
         if not self.cluster:
             self.run(f"cluster init -u {self.cluster.uri}")
             self.bkctl.run("context", "add", "prod", self.cluster.uri).check_returncode()
+            self.bkctl.run("health", "--mute", "AUDITOR_MISSING")  # most scenarios run no autorecovery
         for name in names:
             disks = self.data.with_name(name)
             own = {

@@ -12,7 +12,7 @@ import pytest
 
 from bkctl.types import LedgerId
 from tests.integration.replication import ENTRIES, write_ledgers
-from tests.support.bookie_process import BookieProcess, bkctl
+from tests.support.bookie_process import NO_RECOVERY_DELAY, BookieProcess, bkctl
 from tests.support.certificates import authority
 from tests.support.cluster import Cluster
 from tests.support.polling import eventually
@@ -29,7 +29,7 @@ def autorecovery(uri: str, directory: Path, *settings: str) -> Iterator[BookiePr
     with Cluster(directory, uri=uri, initialize=False) as processes:
         process = processes.add("autorecovery")
         process.verb, process.arguments = ("autorecovery", "start"), ["-u", uri]
-        for setting in (*SOON, *settings):
+        for setting in (*SOON, NO_RECOVERY_DELAY, *settings):
             process.arguments += ["--set", setting]
         process.start()
         yield process

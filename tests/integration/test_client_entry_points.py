@@ -178,6 +178,7 @@ def secured(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Secured]:
 @contextmanager
 def _autorecovery(secured: Secured, *words: str) -> Iterator[None]:
     command = [sys.executable, "-m", "bkctl", "autorecovery", "start", "--bookie-id", "recovery", *words]
+    command += ["--set", "lostBookieRecoveryDelay=0"]
     with subprocess.Popen(command, stdout=subprocess.DEVNULL) as process:
         try:
             yield

@@ -198,6 +198,7 @@ def machines(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Machines]:
         try:
             with machines.cluster:
                 assert main(["context", "add", "machines", machines.uri]) == 0
+                main(["health", "--mute", "AUDITOR_MISSING"])  # see `_write_conf`
                 asyncio.run(add_topic(machines.uri))
                 yield machines
         finally:

@@ -15,11 +15,12 @@ pytestmark = pytest.mark.long
 
 
 def health(bkctl: CommandLine, uri: str) -> tuple[int, dict[str, list[str]]]:
-    """Return the exit code and the subjects of each problem, with JOURNAL_SLOW muted.
+    """Return the exit code and the subjects of each problem, with two codes muted from then on.
 
     On a busy machine a bookie may also miss the probe's timeout, which `health` correctly reports.
     """
-    result = bkctl.run("health", "--mute", "JOURNAL_SLOW", "-u", uri, "-o", "json")
+    mutes = "--mute", "JOURNAL_SLOW", "--mute", "AUDITOR_MISSING"
+    result = bkctl.run("health", *mutes, "-u", uri, "-o", "json")
     items = [row for row in json.loads(result.stdout)["items"] if row["severity"] != "info"]
     return result.returncode, {row["code"]: row["subjects"] for row in items if not row["muted"]}
 

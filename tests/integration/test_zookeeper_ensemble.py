@@ -16,6 +16,7 @@ from bkctl.metadata.retry import STORE_UNAVAILABLE
 from bkctl.runtime.tasks import cancel
 from bkctl.streams import LogNamespace
 from bkctl.streams.lock import owner_of
+from tests.support.bookie_process import NO_RECOVERY_DELAY
 from tests.support.cluster import Cluster
 from tests.support.polling import eventually_async
 from tests.support.zookeeper_ensemble import ZooKeeperEnsemble
@@ -75,7 +76,14 @@ def running(ensemble, tmp_path):
 @pytest.mark.fault("F60", "F61")
 async def test_a_frozen_server_a_lost_quorum_and_a_restored_snapshot(ensemble, running, bkctl):
     autorecovery = bkctl.start(
-        "autorecovery", "start", "-u", ensemble.uri, "--set", f"zkTimeout={SESSION_MS}"
+        "autorecovery",
+        "start",
+        "-u",
+        ensemble.uri,
+        "--set",
+        f"zkTimeout={SESSION_MS}",
+        "--set",
+        NO_RECOVERY_DELAY,
     )
     exporter = bkctl.start("exporter", "--listen", "127.0.0.1:0", "--refresh", "1", "-u", ensemble.uri)
     url = exporter.stdout.readline().decode().removeprefix("ready ").strip()

@@ -4,7 +4,7 @@ from pathlib import Path
 
 from bkctl.types import LedgerId
 from tests.interop.sides import BkctlSide, Shape, Side
-from tests.support.bookie_process import BookieProcess
+from tests.support.bookie_process import NO_RECOVERY_DELAY, BookieProcess
 
 COUNT = 400
 DIGESTS = ["CRC32C", "CRC32", "MAC", "DUMMY"]
@@ -56,4 +56,5 @@ def bkctl_autorecovery(uri: str, directory: Path) -> BookieProcess:
     process = BookieProcess(uri, directory, "autorecovery")
     process.verb = ("autorecovery", "start")
     process.arguments = ["-u", uri, "--set", "openLedgerRereplicationGracePeriod=500"]
+    process.arguments += ["--set", NO_RECOVERY_DELAY]
     return process

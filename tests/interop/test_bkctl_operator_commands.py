@@ -57,9 +57,10 @@ def ledger(cluster: JavaCluster, java: JavaClient) -> str:
     return str(ledger_id)
 
 
-def test_a_healthy_java_cluster_is_healthy(bkctl: Commands) -> None:
+def test_a_java_cluster_lacks_only_autorecovery(bkctl: Commands) -> None:
     code, rows = told(bkctl, "health")
-    assert (code, [row["code"] for row in rows]) == (ExitCode.DONE, ["AUDITOR_MISSING"])
+    assert (code, [row["code"] for row in rows]) == (ExitCode.DEGRADED, ["AUDITOR_MISSING"])
+    assert told(bkctl, "health", "--mute", "AUDITOR_MISSING")[0] == ExitCode.DONE
     [status] = told(bkctl, "cluster", "status")[1]
     assert (status["state"], status["writable"], status["down"]) == ("ok", len(NAMES), 0)
 
@@ -173,4 +174,5 @@ def test_a_dead_java_bookie_is_named_by_every_command(
     finally:
         forget(cluster.uri, dead)
         cluster.bookie(dead).start()
+    bkctl.run("health", "--mute", "AUDITOR_MISSING")
     assert bkctl.run("cluster", "wait-healthy", "--timeout", "60")[0] == ExitCode.DONE

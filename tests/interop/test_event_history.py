@@ -31,7 +31,7 @@ def test_apache_lists_formats_and_deletes_a_cluster_with_a_history(apache, new_c
 def test_autorecovery_records_the_loss_of_a_java_bookie(apache, new_cluster, tmp_path):
     uri, commands = new_cluster(), CommandLine.below(tmp_path)
     try:
-        commands.start("autorecovery", "start", "-u", uri)
+        commands.start("autorecovery", "start", "-u", uri, "--set", "lostBookieRecoveryDelay=0")
         with (
             java_bookies(apache, uri, tmp_path, next(iter(STORAGES)), 1) as cluster,
             BlockingBookKeeperAdmin(uri) as admin,

@@ -18,6 +18,7 @@ from tests.support.timeouts import bookie_timeouts
 
 READY_S_MAX = 300.0  # allows for a busy machine; an early exit is noticed at once
 NO_AUTORECOVERY = "autoRecoveryDaemonEnabled=false"  # it would repair what a test has broken, and costs CPU
+NO_RECOVERY_DELAY = "lostBookieRecoveryDelay=0"  # for the tests that run autorecovery
 
 unexpected_exits: list[str] = []
 """The names of the processes that had already exited with an error when a test stopped or killed them."""
@@ -77,7 +78,8 @@ class BookieProcess:
             "dbStorage_writeCacheMaxSizeMb=64",
             "bkctl.reserveFileBytes=65536",
         )
-        for setting in (*(sizes if small else ()), NO_AUTORECOVERY, *bookie_timeouts(uri), *settings):
+        shared = (*(sizes if small else ()), NO_AUTORECOVERY, NO_RECOVERY_DELAY, *bookie_timeouts(uri))
+        for setting in (*shared, *settings):
             self.arguments += ["--set", setting]
         self.process: subprocess.Popen[bytes] | None = None
         self.address = ""

@@ -90,7 +90,7 @@ SECTIONS = {
             "REPLICATION_UNKNOWN",
         ],
         "[Older metadata](older-metadata.md#older-metadata)": ["METADATA_STORE_OLDER", "LEDGERS_RETAINED"],
-        "[Restore metadata](backup.md#restore-metadata)": ["LEDGER_METADATA_DAMAGED"],
+        "[Restore metadata](backup.md#restore-metadata)": ["LEDGER_METADATA_DAMAGED", "LEDGERS_IN_RECOVERY"],
         "[Undo a command](backup.md#undo-a-command)": ["STREAM_LEDGER_MISSING"],
         "[Limits of the health checks](../reference/monitoring-details.md#limits-of-the-health-checks)": [
             "LEDGERS_PARTIALLY_SEEN"

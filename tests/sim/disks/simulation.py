@@ -426,7 +426,7 @@ class Simulation:
 
     def do_autorecovery(self) -> None:
         if self._autorecovery is None:
-            settings = BookieSettings(metadata_uri=URI, open_ledger_grace_ms=_GRACE_MS)
+            settings = BookieSettings(metadata_uri=URI, lost_bookie_delay_s=0, open_ledger_grace_ms=_GRACE_MS)
             self._autorecovery = Process(self.cluster, "autorecovery")
             self._autorecovery.call(
                 run_autorecovery(settings, BookieId("worker:3181"), AutorecoveryMetrics(60))

@@ -210,6 +210,7 @@ class Simulation:
     def do_autorecovery(self) -> None:
         settings = BookieSettings(
             metadata_uri=URI,
+            lost_bookie_delay_s=0,
             open_ledger_grace_ms=int(self.grace_s * 1000),
             check_interval_s=self.check_interval_s,
         )

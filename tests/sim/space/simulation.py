@@ -86,7 +86,10 @@ class SpaceSimulation(Simulation):
 
     def do_worker(self, rate: str) -> None:
         settings = BookieSettings(
-            metadata_uri=URI, open_ledger_grace_ms=int(self.grace_s * 1000), replication_bytes_per_s=int(rate)
+            metadata_uri=URI,
+            lost_bookie_delay_s=0,
+            open_ledger_grace_ms=int(self.grace_s * 1000),
+            replication_bytes_per_s=int(rate),
         )
         self._workers[process := Process(self.machines, f"worker{len(self._workers)}")] = rate
         process.call(run_autorecovery(settings, BookieId(f"{process.name}:3181"), AutorecoveryMetrics(60)))

@@ -15,7 +15,7 @@ from bkctl.metadata.store import MetadataStore
 from bkctl.runtime.timestamps import now_ms
 from bkctl.server.saturation import report
 from bkctl.server.saturation.rule import Resource, Totals, Verdict
-from bkctl.types import BookieId
+from bkctl.types import BookieId, MetadataState
 from tests.support.maintenance import reserve
 from tests.support.oxia_server import OxiaServer
 from tests.support.polling import eventually
@@ -205,6 +205,13 @@ def in_one_rack(c: TroubledCluster) -> None:
     for name, rack in ((ME, "/r1"), (OTHER, "/r1"), ("bookie-3", "/r2")):
         c.done(f"rack set {rack} {name} --yes")
     c.describe(ME, OTHER)
+
+
+def with_a_ledger_in_recovery(c: TroubledCluster) -> None:
+    ledger_id = c.describe(ME, length=None)
+    stored = c.call(c.store.ledgers.read(ledger_id))
+    recovering = replace(stored.value, state=MetadataState.IN_RECOVERY)
+    c.call(c.store.ledgers.write(ledger_id, recovering, stored.version))
 
 
 def with_a_single_replica(c: TroubledCluster) -> None:

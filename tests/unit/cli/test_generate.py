@@ -143,15 +143,11 @@ def test_a_unit_neither_deletes_nor_blocks_data(
     assert ("RequiresMountsFor" in recovery) == (key == "metadataServiceUri")
 
 
-def test_the_default_directories_get_a_warning(bkctl: Bkctl, tmp_path: Path) -> None:
-    (tmp_path / "conf").touch()
-    made = bkctl("generate", "systemd", "-c", str(tmp_path / "conf"), "-q")
-    assert "all data in /tmp/bk-txn, /tmp/bk-data will be lost" in made.err
-
-
 @pytest.mark.usefixtures("outside_homes")
 def test_a_unit_does_not_hide_a_key_store(bkctl: Bkctl, tmp_path: Path) -> None:
-    (tmp_path / "conf").write_text("tlsKeyStore=/home/b/key.pem\n")
+    (tmp_path / "conf").write_text(
+        "tlsKeyStore=/home/b/key.pem\njournalDirectories=/j\nledgerDirectories=/l\n"
+    )
     assert "ProtectHome" not in unit(bkctl("generate", "systemd", "-c", str(tmp_path / "conf")).out)
 
 
@@ -202,16 +198,17 @@ def test_a_unit_runs_the_link_that_an_upgrade_switches(bkctl, tmp_path, monkeypa
     assert shlex.split(unit(bkctl("generate", "systemd").out)["ExecStart"])[0] == str(link)
 
 
-def test_the_recovery_delay_covers_a_restart_unless_another_is_configured(bkctl, tmp_path):
-    (conf := tmp_path / "conf").write_text("autoRecoveryDaemonEnabled=true\n")
-    units = [("systemd", f"{name}.service", "-c", str(conf)) for name in ("bookie", "autorecovery")]
-    others = [("k8s",), ("compose",), ("image", "pulsar/conf/bookkeeper.conf")]
-    texts = [bkctl("generate", *words).out for words in units + others]
-    outage_s = sum(int(unit(texts[0])[key]) for key in ("WatchdogSec", "TimeoutAbortSec", "RestartSec"))
-    for text in (*texts, (Path(__file__).parents[3] / "examples/bk_server.conf").read_text()):
-        assert int(re.search(r"lostBookieRecoveryDelay=(\d+)", text)[1]) > 2 * outage_s
-    conf.write_text("autoRecoveryDaemonEnabled=true\nlostBookieRecoveryDelay=0\n")
-    assert not any("RecoveryDelay" in bkctl("generate", *words).out for words in units)
+def test_the_default_recovery_delay_covers_a_restart(bkctl):
+    service = unit(bkctl("generate", "systemd").out)
+    outage_s = sum(int(service[key]) for key in ("WatchdogSec", "TimeoutAbortSec", "RestartSec"))
+    assert load_bookie_settings(None, {}).lost_bookie_delay_s > 2 * outage_s
+
+
+@pytest.mark.parametrize("kind", ["k8s", "compose"])
+def test_containers_run_autorecovery_beside_the_bookies_and_not_in_them(bkctl, kind):
+    text = bkctl("generate", kind).out
+    assert "[autorecovery, start]" in text
+    assert "autoRecoveryDaemonEnabled=false" in text
 
 
 def manifest(bkctl, *options):

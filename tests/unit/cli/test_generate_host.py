@@ -21,7 +21,7 @@ def test_each_bookie_gets_its_own_ports_directories_and_unit(bkctl: Bkctl, tmp_p
     made = bkctl("generate", "systemd", "-c", conf, *TWO, "--to", str(tmp_path))
     assert made.code == 0
     assert not (tmp_path / "bookie.service").exists()
-    assert f"autorecovery start -c {conf} " in (tmp_path / "autorecovery.service").read_text()
+    assert f"autorecovery start -c {conf}\n" in (tmp_path / "autorecovery.service").read_text()
     for number in (0, 1):
         own, data = tmp_path / f"bookie-{4000 + number}.conf", f"/data/{number + 1}"
         settings = load_bookie_settings(own, {})

@@ -56,14 +56,12 @@ def report(cluster: FakeMonitoredCluster, **statistics: Any) -> None:
 # -- autorecovery ------------------------------------------------------------------------------------
 
 
-def test_a_cluster_without_autorecovery_exits_with_0_and_says_so(
-    bkctl: Bkctl, cluster: FakeMonitoredCluster
-) -> None:
+def test_a_cluster_without_autorecovery_is_degraded(bkctl: Bkctl, cluster: FakeMonitoredCluster) -> None:
     cluster.source.underreplication = Replication()
     result = bkctl("health")
-    assert result.code == 0
+    assert result.code == 11
     assert result.err.splitlines() == [
-        "healthy: bookies: 3 rw, 0 ro, 0 down, 0 lost",
+        "degraded: bookies: 3 rw, 0 ro, 0 down, 0 lost",
         f"to do, for AUDITOR_MISSING: {START}",
     ]
 
@@ -100,7 +98,7 @@ def test_the_count_from_the_metadata_changes_no_exit_code(
 ) -> None:
     cluster.source.underreplication = Replication()
     add_closed(cluster, (0, 7), (0, 1))  # bookie 7 has no cookie
-    assert by_code(bkctl, 0)["LEDGERS_UNDERREPLICATED"]["severity"] == "info"
+    assert by_code(bkctl, 0, "--mute", "AUDITOR_MISSING")["LEDGERS_UNDERREPLICATED"]["severity"] == "info"
     lose(cluster, 1)
     assert by_code(bkctl, 0, "--mute", "BOOKIE_LOST")["LEDGERS_UNDERREPLICATED"]["muted"]
 

@@ -174,13 +174,6 @@ def test_a_permitted_user_can_start_a_bookie(monkeypatch: pytest.MonkeyPatch) ->
     assert errors("somebody-else, me") != ()
 
 
-@pytest.mark.parametrize("key", ["journalDirectories", "ledgerDirectories"])
-def test_empty_directories_are_a_warning(tmp_path: Path, key: str) -> None:
-    (conf := tmp_path / "conf").write_text(f"{key}=\n")
-    [warning] = load_bookie_settings(conf, {}).warnings
-    assert warning == f"{conf}:1: {key} is empty, so its default below /tmp applies"
-
-
 def test_what_a_bookie_does_without_is_a_warning() -> None:
     settings = load_bookie_settings(None, {"extraServerComponents": "a.B", "localScrubInterval": "0"})
     [warning] = settings.warnings

@@ -72,12 +72,13 @@ def test_the_defaults_fit_a_small_container_and_use_a_large_one() -> None:
     assert large.write_cache_bytes >= 512 * MIB
     assert large.read_cache_bytes > nominal(settings.read_cache_mib) * MIB
     assert large.connections_bytes == nominal(settings.held_bytes_max)
-    assert large.queued_add_bytes == nominal(settings.queued_add_bytes_max)
+    alone = plan_memory(replace(settings, autorecovery=False), large.limit)
+    assert alone.queued_add_bytes == nominal(settings.queued_add_bytes_max)
 
 
 @pytest.mark.parametrize(
     ("size", "limit_mib", "normal_mib", "grown_mib"),
-    [("auto", 256, 8, 8), ("auto", 65_536, 64, 512), ("64", 65_536, 64, 64), ("1000", 65_536, 1000, 1000)],
+    [("auto", 256, 7, 7), ("auto", 65_536, 64, 512), ("64", 65_536, 64, 64), ("1000", 65_536, 1000, 1000)],
 )
 def test_only_an_automatic_read_cache_may_grow(
     size: str, limit_mib: int, normal_mib: int, grown_mib: int

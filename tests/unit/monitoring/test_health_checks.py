@@ -114,21 +114,27 @@ CROWDED = replace(WAITING, obstacle="no writable bookie is left")
         (lambda: snapshot(told(gc=GcStatistics(paused=("minor: asked to",)))), "GC_PAUSED", WARNING, ONE),
         (lambda: snapshot(replication=replication(auditor=None)), "AUDITOR_MISSING", WARNING, ""),
         (
-            lambda: snapshot(told(uptime_ms=ELECTION_GRACE_MS), replication=replication(auditor=None)),
+            lambda: snapshot(
+                told(uptime_ms=ELECTION_GRACE_MS), bookie(TWO), replication=replication(auditor=None)
+            ),
             "AUDITOR_MISSING",
             WARNING,
             "",
         ),
         (
-            lambda: snapshot(told(uptime_ms=ELECTION_GRACE_MS - 1), replication=replication(auditor=None)),
+            lambda: snapshot(
+                told(uptime_ms=ELECTION_GRACE_MS - 1), bookie(TWO), replication=replication(auditor=None)
+            ),
             "AUDITOR_MISSING",
             INFO,
             "",
         ),
         (
-            lambda: snapshot(replication=replication(auditor=None, audited=False)),
+            lambda: snapshot(
+                told(uptime_ms=1), bookie(TWO), replication=replication(auditor=None, audited=False)
+            ),
             "AUDITOR_MISSING",
-            INFO,
+            WARNING,
             "",
         ),
         (
@@ -193,6 +199,7 @@ CROWDED = replace(WAITING, obstacle="no writable bookie is left")
             INFO,
             "",
         ),
+        (lambda: snapshot(counts=counts(stay_in_recovery=1)), "LEDGERS_IN_RECOVERY", WARNING, ""),
         (lambda: snapshot(counts=counts(single_replica=1)), "LEDGERS_SINGLE_REPLICA", INFO, ""),
         (lambda: snapshot(counts=counts(one_rack=1)), "COPIES_IN_ONE_RACK", INFO, ""),
         (lambda: snapshot(counts=counts(shared_host=1)), "REPLICAS_SHARE_HOST", INFO, ""),
@@ -250,6 +257,13 @@ def test_each_problem_is_found_and_stands_alone(
 )
 def test_values_that_are_below_their_limit_or_unknown_are_not_problems(seen: Callable[[], Snapshot]) -> None:
     assert found(seen()) == []
+
+
+@pytest.mark.parametrize("audited", [False, True])
+def test_only_a_single_bookie_needs_no_auditor(audited: bool) -> None:
+    without = {"replication": replication(auditor=None, audited=audited)}
+    assert found(snapshot(bookie(ONE), **without)) == [("AUDITOR_MISSING", INFO, "")]
+    assert found(snapshot(bookie(ONE), bookie(TWO), **without)) == [("AUDITOR_MISSING", WARNING, "")]
 
 
 def test_a_bookie_that_is_gone_has_not_only_just_started() -> None:

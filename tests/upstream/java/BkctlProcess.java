@@ -59,6 +59,10 @@ public final class BkctlProcess {
     private static Path writeConfiguration(ServerConfiguration conf, Map<String, Object> defaults)
             throws IOException {
         Map<String, Object> settings = new TreeMap<>(defaults);
+        // Apache BookKeeper's defaults
+        settings.put("lostBookieRecoveryDelay", 0);
+        settings.put("bkctl.tlsRequired", false);
+        settings.put("bkctl.refuseStrangers", false);
         SYSTEM_PROPERTIES.forEach(key -> settings.put(key, System.getProperty(key)));
         conf.getKeys().forEachRemaining(key -> settings.put(key, conf.getProperty(key)));
         StringBuilder text = new StringBuilder();

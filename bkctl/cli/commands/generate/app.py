@@ -14,7 +14,6 @@ import typer
 from bkctl.cli.app import CommandGroup
 from bkctl.cli.commands.generate.files import (
     GENERATOR,
-    RECOVERY_DELAY,
     File,
     To,
     build_stage,
@@ -89,13 +88,7 @@ def systemd(
     interpreter = program if is_one_file() else Path(sys.executable)  # a service unpacks its own
     programs, user = (program, interpreter, conf), require_plain_text(user, "the user")
     bookie, autorecovery = paths_of(settings, programs)
-    delay = (
-        ""
-        if settings is None or "lostBookieRecoveryDelay" in settings.origins
-        else f" --set {RECOVERY_DELAY}"
-    )
-    options = delay if settings is not None and settings.autorecovery else ""
-    options += service_options(settings, memory, len(data) if data else 1)
+    options = service_options(settings, memory, len(data) if data else 1)
     made, bookies = {}, []
     if data:
         from bkctl.cli.commands.generate.host import hosted_bookies
@@ -106,6 +99,10 @@ def systemd(
             made[unit] = _bookie_unit(unit, program, each.conf, options, user, bookies[-1])
             made[each.conf.name] = each.text
     else:
+        if settings is not None and name in (None, "bookie.service"):
+            from bkctl.config.default_directories import require_directories
+
+            require_directories(settings, "for several bookies that share this file, use --data")
         bookies.append(bookie)
         made["bookie.service"] = _bookie_unit("bookie.service", program, conf, options, user, bookie)
     made["autorecovery.service"] = template(
@@ -113,7 +110,7 @@ def systemd(
         name="autorecovery.service",
         description="BookKeeper autorecovery",
         shares="\n# Bookies on this machine come first.\nCPUWeight=20\nIOWeight=20\n",
-        command=f"{quote_word(program)} autorecovery start -c {quote_argument(conf)}{delay}",
+        command=f"{quote_word(program)} autorecovery start -c {quote_argument(conf)}",
         reload=_reload_line(program),
         final_codes="2",
         user=user,
@@ -195,7 +192,6 @@ def compose(
             image=require_plain_text(image, "the image"),
             memory_mib=str(container_limit_mib(memory)),
             uri=_ZOOKEEPER,
-            delay=RECOVERY_DELAY,
             bookies="".join(template("bookie.compose.yaml", name=each) for each in names),
             volumes="\n".join(f"  {each}:" for each in names),
         ),
@@ -265,14 +261,16 @@ def _program() -> Path:
 def _warn_of_paths(paths: ServicePaths) -> None:
     """Warn about relative and temporary paths, even with --quiet, because data is at risk."""
     if paths.needs_working_directory:
-        sys.stderr.write(
+        note(
             f"warning: the configuration has relative paths, which the units resolve in {Path.cwd()}; if the "
             "bookie runs elsewhere, run this command there; only a new bookie can make the paths"
-            " absolute\n"
+            " absolute",
+            despite_quiet=True,
         )
     if paths.temporary:
-        sys.stderr.write(
+        note(
             f"warning: all data in {', '.join(map(str, paths.temporary))} will be lost, because the system "
             "empties temporary directories at boot or by age; set journalDirectories, ledgerDirectories, "
-            "indexDirectories and metadataServiceUri to persistent storage, such as /var/lib/bookkeeper\n"
+            "indexDirectories and metadataServiceUri to persistent storage, such as /var/lib/bookkeeper",
+            despite_quiet=True,
         )

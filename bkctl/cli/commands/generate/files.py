@@ -15,9 +15,6 @@ from bkctl.errors import BadInputError
 from bkctl.operations.files import require_creatable_directory
 from bkctl.runtime.paths import path_exists
 
-# Covers the detection of a hang, the restart, systemd's 90 s for a missing disk, and the journal replay.
-RECOVERY_DELAY = "lostBookieRecoveryDelay=300"
-
 _COLUMNS = [Column("file"), Column("state")]
 
 GENERATOR = Traits(

@@ -8,7 +8,6 @@ import typer
 from bkctl import __version__
 from bkctl.cli.commands.generate.files import (
     GENERATOR,
-    RECOVERY_DELAY,
     File,
     To,
     build_stage,
@@ -53,9 +52,11 @@ def image(
         "pulsar/conf/bkenv.sh": template("image/env.sh", variable="BOOKIE_EXTRA_OPTS"),
         "pulsar/conf/pulsar_env.sh": template("image/env.sh", variable="PULSAR_EXTRA_OPTS"),
     }
+    from bkctl.config.bookie import BookieSettings
+
+    delay = f"lostBookieRecoveryDelay={BookieSettings().lost_bookie_delay_s}"
     made |= {
-        f"pulsar/{path}": template(f"image/{path.partition('/')[2]}.in", delay=RECOVERY_DELAY)
-        for path in _COPIED
+        f"pulsar/{path}": template(f"image/{path.partition('/')[2]}.in", delay=delay) for path in _COPIED
     }
     output_files(made, name, to)
 

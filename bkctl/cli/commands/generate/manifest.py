@@ -5,7 +5,7 @@ import json
 import re
 import textwrap
 
-from bkctl.cli.commands.generate.files import RECOVERY_DELAY, require_plain_text, template
+from bkctl.cli.commands.generate.files import require_plain_text, template
 from bkctl.cli.commands.generate.memory import container_limit_mib
 from bkctl.errors import BadInputError
 from bkctl.filters.quantities import parse_size
@@ -26,7 +26,6 @@ def render_manifest(bookies: int, image: str, uri: str, storage: str, memory: st
         uri=json.dumps(uri),
         storage=json.dumps(_quantity(storage)),
         memory=_quantity(f"{container_limit_mib(memory)}MiB"),
-        delay=RECOVERY_DELAY,
         job=job.rstrip(),
         job_digest=hashlib.sha256(job.encode()).hexdigest()[:8],
     )

@@ -21,6 +21,8 @@ data:
     journalDirectories=/data/journal
     ledgerDirectories=/data/ledgers
     ledgerStorageClass=org.apache.bookkeeper.bookie.storage.ldb.DbLedgerStorage
+    # Autorecovery runs in pods of its own.
+    autoRecoveryDaemonEnabled=false
     # Only metrics and probes are served without the token of the Secret bookkeeper-admin.
     httpServerEnabled=true
     httpServerPort=8080
@@ -227,7 +229,7 @@ spec:
           image: @{image}
           imagePullPolicy: IfNotPresent
           # The delay covers the restart of a pod. In an existing cluster, use `bkctl autorecovery delay`.
-          args: [autorecovery, start, --set, @{delay}]
+          args: [autorecovery, start]
           env:
             - name: BKCTL_METADATA_URI
               valueFrom: {configMapKeyRef: {name: bookkeeper, key: metadata-uri}}

@@ -72,7 +72,7 @@ services:
 @{bookies}
   autorecovery:
     <<: *bkctl
-    command: [autorecovery, start, --set, @{delay}]
+    command: [autorecovery, start]
     depends_on:
       cluster: {condition: service_completed_successfully}
     restart: on-failure
