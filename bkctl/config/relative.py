@@ -27,7 +27,8 @@ class UnusedDirectories:
     Attributes:
         names: The directories as configured.
         home: Another directory, below which they have this bookie's cookie.
-        expected_here: They exist, or a launcher has chosen the working directory.
+        expected_here: `BK_HOME` names the working directory. Empty directories prove nothing, because
+            a mistaken start elsewhere leaves them too.
         other_id: Another bookie whose data is in them, or "".
     """
 
@@ -90,7 +91,7 @@ def find_unused(
         if any(_is_same(_read_owner(home / name), settings, bookie_id) for name in relative)
     )
     launched = os.environ.get(HOME_VARIABLE)
-    expected = all(map(os.path.isdir, relative)) or bool(launched and Path(launched).resolve() == here)
+    expected = bool(launched and Path(launched).resolve() == here)
     return UnusedDirectories(relative, here, next(homes, None), expected and not other_id, other_id)
 
 

@@ -96,8 +96,22 @@ def test_data_far_from_the_configuration_is_not_given_up_either(used: Installati
     assert doctor(used, used.elsewhere, "disk")["working_directory"]["state"] == "problem"
     done = run_in(used.elsewhere, *BKCTL, "shell", "-conf", used.conf, *_FORMAT[1:])
     assert done.returncode != 0
-    assert "create the empty directories first" in done.stdout
+    assert "BK_HOME=." in done.stdout
     assert (has_cookie(used), [*used.elsewhere.iterdir()]) == (True, [])
+    for name in DIRECTORIES:
+        (used.elsewhere / name).mkdir(parents=True)
+    for words in (
+        ("shell", "-conf", used.conf, *_FORMAT[1:]),
+        ("shell", "-conf", used.conf, "updatecookie", "-d", "force"),
+        ("bookie", "format", "-c", used.conf, "--confirm", used.bookie_id),
+        ("bookie", "format", "-c", used.conf, "--delete-cookie", "--confirm", used.bookie_id),
+        ("index", "verify", "-c", used.conf),
+    ):
+        done = run_in(used.elsewhere, *BKCTL, *words)
+        assert (done.returncode != 0, "found no bookie data" in done.stdout) == (True, True), words
+    assert has_cookie(used)
+    confirmed = run_in(used.elsewhere, "env", "BK_HOME=.", *BKCTL, "shell", "-conf", used.conf, *_FORMAT[1:])
+    assert (confirmed.returncode, has_cookie(used)) == (0, False)
 
 
 def test_a_replaced_disk_is_still_accepted_and_formatted(used: Installation) -> None:

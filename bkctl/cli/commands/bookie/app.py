@@ -232,8 +232,8 @@ def format_bookie(
     or if that cannot be determined, the prompt says so, and --confirm also needs --accept-loss. This is
     Apache BookKeeper's `bookieformat`.
 
-    Relative directories are resolved in the working directory. If they are missing there although the bookie
-    has a cookie, nothing is deleted.
+    Relative directories are resolved in the working directory. If they have no cookie there although the
+    metadata store has one, nothing is deleted, unless BK_HOME names that directory.
 
     If the bookie is registered but does not respond, this waits up to twice its zkTimeout for the
     registration to expire.
@@ -280,6 +280,7 @@ def erase_bookie(
     """
     from bkctl.cli.cluster_check import require_unprotected_directories
     from bkctl.cli.shared.impact import assess_replicas
+    from bkctl.offline.stored_data import identify_data
     from bkctl.operations.bookies.control import resolve_own_bookie_id
     from bkctl.operations.bookies.cookies import forget_cookie
     from bkctl.operations.bookies.stopped import erase_directories
@@ -295,7 +296,11 @@ def erase_bookie(
         if (loaded.tls or loaded.client_login) and (cluster := global_options().target) is not None:
             configure_client_security(cluster, loaded)  # the check connects to the other bookies
         paths = [*map(Path, directories)]
-        replicas = run(assess_replicas(loaded.metadata_uri, identity, paths, reads=not accepts_loss))
+        # The data may be on an unmounted disk or another machine, and cannot be served without the cookie.
+        by_id = delete_cookie and not identify_data(paths).may_have_entries
+        replicas = run(
+            assess_replicas(loaded.metadata_uri, identity, None if by_id else paths, reads=not accepts_loss)
+        )
         plan = f"deletes all entries of bookie {identity} in {where}; {replicas}"
         confirm_format(plan, identity, not replicas.ok)
 
@@ -309,13 +314,13 @@ def erase_bookie(
 
 def require_data_here(loaded: "BookieSettings", identity: BookieId) -> None:
     """Raise RefusedError if a change could miss the bookie's data, because of the working directory."""
-    from bkctl.config.relative import find_unused
+    from bkctl.config.relative import HOME_VARIABLE, find_unused
 
     if (unused := find_unused(loaded, identity, own_only=True)) is None:
         return
     stored = run(_read_cookie(loaded.metadata_uri, identity))
     if unused.may_be_elsewhere(known=stored is not None):
-        otherwise = "" if unused.home else "; if its disks were replaced, create the empty directories first"
+        otherwise = "" if unused.home else f"; if its disks were replaced, set {HOME_VARIABLE}=. to confirm"
         if unused.other_id:
             otherwise = f"; if you mean {unused.other_id}, use its configuration"
         raise RefusedError(f"bookie {identity} is unchanged: {unused}{otherwise}")
