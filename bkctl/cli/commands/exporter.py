@@ -24,7 +24,6 @@ if TYPE_CHECKING:
 app = single_command()
 
 _PORT = 8082
-_PASS_PAUSE_MS = 600_000  # between scans of all ledgers, which load the metadata store
 
 
 @app.command("exporter")
@@ -102,7 +101,7 @@ class _LatestSnapshot:
         collector = create_poller(
             store,
             refresh_ms=refresh_ms,
-            scan_pause_ms=_PASS_PAUSE_MS,
+            scan_pause_ms=refresh_ms,
             lac_rows_max=0,
             watches=True,
         )

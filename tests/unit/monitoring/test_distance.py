@@ -123,7 +123,7 @@ async def test_completion_lists_only_the_newest_ledgers(monkeypatch):
     ("settings", "requests_max"),
     [
         ({"busiest_max": 16, "history_every_ms": 5_000}, 300),
-        ({"refresh_ms": 15_000, "scan_pause_ms": 600_000, "lac_rows_max": 0}, 20),
+        ({"refresh_ms": 15_000, "scan_pause_ms": 15_000, "lac_rows_max": 0}, 28),
         ({"replication_every_ms": 2_000, "scan_pause_ms": 2_000, "lac_rows_max": 0}, 300),
     ],
     ids=["top", "exporter", "wait-healthy"],
