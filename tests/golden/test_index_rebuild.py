@@ -14,6 +14,7 @@ from bkctl.offline.repair.ledgers_rebuild import LedgersRebuild, LedgersRebuilde
 from bkctl.offline.repair.locations_rebuild import LocationsRebuild, LocationsRebuilder
 from bkctl.storage.fs import OsFs
 from tests.support.golden_data import fixture_path
+from tests.unit.offline.index_helpers import bookie_of
 
 pytestmark = pytest.mark.slow
 
@@ -42,7 +43,7 @@ def ledgers(current: Path) -> dict[int, LedgerData]:
 
 def rebuild_locations(current: Path) -> LocationsRebuild:
     index = DbIndex(current, current)
-    rebuilder = LocationsRebuilder(index, log_files([current]), OsFs(), lambda *_: None, current)
+    rebuilder = LocationsRebuilder(index, log_files([current]), OsFs(), lambda *_: None, bookie_of(current))
     return rebuilder.rebuild("T", skip_damaged=False)
 
 
@@ -50,7 +51,7 @@ def rebuild_ledgers(home: Path) -> LedgersRebuild:
     current = home / "ledgers" / "current"
     journals = journal_files([home / "journal" / "current"])
     rebuilder = LedgersRebuilder(
-        current, log_files([current]), journals, OsFs(), lambda *_: None, 0, 1, current
+        current, log_files([current]), journals, OsFs(), lambda *_: None, 0, bookie_of(current)
     )
     return rebuilder.rebuild("T", skip_damaged=False)
 
@@ -65,7 +66,7 @@ def test_locations_are_those_that_the_bookie_wrote(tmp_path: Path, disk: tuple[s
         (current / "locations").rename(current / "elsewhere")
     report = rebuild_locations(current)
     assert records(current) == written
-    assert (report.lost, report.limbo_ledgers) == (0, 0)
+    assert (report.lost, report.limbo_ledgers) == (0, len(ledgers(current)) if lost else 0)
     assert report.not_compared == ("there is none" if lost else "")
     assert report.backup == (None if lost else current / "locations.BACKUP-T")
     if not lost:

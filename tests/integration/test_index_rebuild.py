@@ -67,7 +67,7 @@ def test_a_killed_bookie_serves_everything_after_a_rebuild(tmp_path: Path, lost:
                 shutil.rmtree(bookie.directory / "ledgers" / "current" / name)
             [row] = items("index", "rebuild", "ledgers", *place(bookie), "--yes")
             assert (row["state"], row["ledgers"], row["limbo_ledgers"]) == ("rebuilt", 2, 2)
-        [row] = items("index", "rebuild", "locations", *here, "--yes")
+        [row] = items("index", "rebuild", "locations", *(place(bookie) if lost == "both" else here), "--yes")
         assert (row["state"], row["damaged_logs"]) == ("rebuilt", 0)
         assert items("index", "verify", *here) == []
         bookie.start()

@@ -1,4 +1,4 @@
-"""A bookie with four ledger directories loses one under load, and an Apache bookie takes over the result."""
+"""A bookie loses a ledger directory or an index, and an Apache bookie takes over once that is repaired."""
 
 import asyncio
 import json
@@ -55,6 +55,14 @@ def directories(uri: str) -> list[dict[str, Any]]:
 
 def states(uri: str) -> list[str]:
     return [directory["state"] for directory in directories(uri)]
+
+
+def assert_blocked(bookie: JavaBookie) -> None:
+    bookie.start(wait=False)
+    # After a failed start, the JVM sometimes stays alive although the bookie has shut down.
+    eventually(lambda: "Closed component" in bookie.log.read_text(), "the failed start", REPAIR_S)
+    bookie.kill()
+    assert GUARD_NAME.removesuffix(".txn") in bookie.log.read_text()
 
 
 async def write_until(writers: Sequence[LedgerWriter], stop: asyncio.Event) -> None:
@@ -139,11 +147,7 @@ def test_one_of_four_directories_fails_under_load_and_apache_takes_over(
         disk.return_power()  # the stale disk is back, and the bookie has closed its files there
         failing.kill()
         forget(uri, "b1")
-        successor.start(wait=False)
-        # After a failed start, the JVM sometimes stays alive although the bookie has shut down.
-        eventually(lambda: "Closed component" in successor.log.read_text(), "the failed start", REPAIR_S)
-        successor.kill()
-        assert GUARD_NAME.removesuffix(".txn") in successor.log.read_text()
+        assert_blocked(successor)
 
         failing.start()
         assert states(uri) == ["offline", "online", "online", "online"]
@@ -162,3 +166,30 @@ def test_one_of_four_directories_fails_under_load_and_apache_takes_over(
             if spare.process is not None:
                 spare.kill()
     assert_quiet([failing, other, spare])
+
+
+def test_apache_starts_after_an_offline_repair_only_once_the_entries_are_restored(
+    apache: Apache, new_cluster: Callable[..., str], tmp_path: Path
+) -> None:
+    uri, home = new_cluster(), tmp_path / "b1"
+    repaired, other = our_bookie(uri, tmp_path, "b1"), our_bookie(uri, tmp_path, "b2")
+    successor, lines = JavaBookie(apache, uri, home, "b1"), b"one\ntwo\n"
+    with running([repaired, other]), ExitStack() as stack:
+        stack.callback(lambda: successor.process is None or successor.kill())
+        ledger = bkctl("ledger", "write", "-E", "2", "-u", uri, "-o", "name", stdin=lines).stdout.decode()
+        assert repaired.stop() == 0
+        for log in (home / "ledgers" / "current").glob("*.log"):
+            log.unlink()
+        place = ("-l", str(home / "ledgers"), "-j", str(home / "journal"))
+        done = bkctl("index", "rebuild", "locations", *place, "--skip-damaged", "--yes")
+        assert done.returncode == 0, done.stderr
+        assert_blocked(successor)
+
+        forget(uri, "b1")
+        repaired.start()
+        guard = home / "journal" / "current" / GUARD_NAME
+        eventually(lambda: not guard.exists(), "the integrity check", REPAIR_S)
+        assert repaired.stop() == 0
+        successor.start()
+        other.kill()
+        assert bkctl("ledger", "read", ledger.strip(), "-u", uri, "--raw").stdout.split() == lines.split()

@@ -243,7 +243,7 @@ class DbTarget:
         self._open = ExitStack()
         self._ledgers: list[LedgersIndex] = []
         self._states: dict[int, LedgerData] = {}
-        self._has_limbo = False  # whether any ledger is in limbo
+        self.has_limbo = False  # whether any ledger is in limbo
         self.locations: list[LocationsIndex] = []
 
     def __enter__(self) -> "DbTarget":
@@ -263,7 +263,7 @@ class DbTarget:
         with self._open:
             if kind is None:
                 self._write_states()
-                if self._has_limbo:
+                if self.has_limbo:
                     self._ledgers[0].set_flags(FLAG_NEEDS_INTEGRITY_CHECK)
                 for ledgers, locations in zip(self._ledgers, self.locations, strict=True):
                     locations.sync()
@@ -281,7 +281,7 @@ class DbTarget:
             data = data if known is None else _merge_states(known, data)
             self._known[ledger_id] = data
         self._states[ledger_id] = data
-        self._has_limbo |= bool(data.limbo)
+        self.has_limbo |= bool(data.limbo)
         if len(self._states) >= _BATCH_LEDGERS:
             self._write_states()
 

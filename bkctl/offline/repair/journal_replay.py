@@ -26,6 +26,7 @@ from bkctl.formats.small_files import ZERO_MARK, LogMark
 from bkctl.offline.directories import BookieDirectories
 from bkctl.offline.indexes import DbIndex
 from bkctl.offline.journals import last_marks
+from bkctl.offline.repair.limbo import block_apache
 from bkctl.runtime.paths import is_directory
 from bkctl.storage.fs import Fs, read_file, write_file
 from bkctl.storage.index import LEDGERS_NAME, LOCATIONS_NAME, LocationsIndex, open_locations_offline
@@ -229,6 +230,7 @@ def replay(
                 count += len(records)
                 progress(0, count)
         if damaged:
+            block_apache(directories, fs)
             _put_all_in_limbo(storage)
         storage.flush_all(must_fit=True)
     finally:

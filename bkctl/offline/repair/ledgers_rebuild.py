@@ -34,11 +34,12 @@ from bkctl.offline.check import entry_log
 from bkctl.offline.check import journal as journal_check
 from bkctl.offline.check.entry_log import LogState
 from bkctl.offline.digests import KnownDigests
+from bkctl.offline.directories import BookieDirectories
 from bkctl.offline.entry_logs import LogFile, read_ledgers_map
 from bkctl.offline.files import open_read_only
 from bkctl.offline.journals import JournalFile
 from bkctl.offline.repair.index_swap import IndexSwap
-from bkctl.offline.repair.limbo import require_integrity_check
+from bkctl.offline.repair.limbo import block_apache, require_integrity_check
 from bkctl.runtime.paths import is_directory
 from bkctl.storage.fs import Fs
 from bkctl.storage.index import (
@@ -101,7 +102,7 @@ class LedgersRebuilder:
     """Rebuilds the ledgers index in `index_directory` from its `logs` and all the bookie's `journals`.
 
     From the journals it uses only the ledgers that map to this directory, which is `number` of
-    `directory_count`. `first_index` is index directory number 0.
+    the bookie's `directories`.
     """
 
     index_directory: Path
@@ -110,8 +111,7 @@ class LedgersRebuilder:
     fs: Fs
     progress: Progress
     number: int
-    directory_count: int
-    first_index: Path
+    directories: BookieDirectories
     report: LedgersRebuild = field(init=False)
     _found: set[int] = field(init=False, default_factory=set)
     _old: OldLedgers = field(init=False)
@@ -168,8 +168,10 @@ class LedgersRebuilder:
                 ledgers.sync()
             finally:
                 ledgers.close()
-            if self.number and self._needs_limbo():
-                require_integrity_check(self.first_index)
+            if self._needs_limbo():
+                block_apache(self.directories, self.fs)
+                if self.number:
+                    require_integrity_check(self.directories.indexes[0])
             for directory in {log.path.parent for log in self.logs}:
                 _delete_usage_cache(directory / ENTRY_LOG_METADATA_NAME)
             report.backup = new.install()
@@ -235,7 +237,7 @@ class LedgersRebuilder:
         return ""
 
     def _take(self, ledger_ids: Iterable[int]) -> None:
-        count, number = self.directory_count, self.number
+        count, number = len(self.directories.ledgers), self.number
         self._found.update(i for i in ledger_ids if i >= 0 and i % count == number)
 
 

@@ -5,7 +5,8 @@ Invariants:
 1. Logs are read in id order. If an entry occurs twice, the later occurrence wins.
 2. No entry is lost silently, because the bookie would then deny that it exists. The rebuild fails on a
    corrupt log, and on an entry that is in the old index but in no log. With `skip_damaged` it continues, and
-   puts every ledger that may have lost entries in limbo before installing the new index.
+   puts every ledger that may have lost entries in limbo before installing the new index. If the old index
+   cannot be compared, a missing log would leave no trace, so that applies to all ledgers.
 3. Nothing is lost if a crash truncated an unsealed log, because the journal has those entries.
 
 Source: upstream LocationsIndexRebuildOp, which skips what it cannot read, and checks no digests.
@@ -21,10 +22,11 @@ from bkctl.formats.index import LEDGER_KEY_BYTES, ledger_key
 from bkctl.offline.check import entry_log
 from bkctl.offline.check.entry_log import LogReport, LogState
 from bkctl.offline.digests import KnownDigests
+from bkctl.offline.directories import BookieDirectories
 from bkctl.offline.entry_logs import LogFile
 from bkctl.offline.indexes import DbIndex
 from bkctl.offline.repair.index_swap import IndexSwap
-from bkctl.offline.repair.limbo import put_in_limbo, require_integrity_check
+from bkctl.offline.repair.limbo import block_apache, put_in_limbo, require_integrity_check
 from bkctl.runtime.advice import Command
 from bkctl.runtime.paths import path_exists
 from bkctl.storage.fs import Fs
@@ -94,14 +96,14 @@ class _NotWrittenError(Exception):
 class LocationsRebuilder:
     """Rebuilds the locations of `index` from `logs`, which must be sorted by id.
 
-    `first_index` is the bookie's first index directory.
+    `directories` are all directories of the bookie.
     """
 
     index: DbIndex
     logs: Sequence[LogFile]
     fs: Fs
     progress: Progress
-    first_index: Path
+    directories: BookieDirectories
     report: LocationsRebuild = field(init=False)
     _known: set[bytes] = field(init=False)
     _affected: set[bytes] | None = field(init=False, default_factory=set)  # may have lost entries; None: all
@@ -125,6 +127,7 @@ class LocationsRebuilder:
         """Build the new index and install it.
 
         Raises:
+            BadInputError: Ledgers need limbo, and no journal directory is given. Nothing was changed.
             CorruptDataError: There is corruption, and `skip_damaged` is not set. Nothing was changed.
             OSError: The disk is full or has failed. The complete old or new index is in place.
             BookieStartError: RocksDB cannot be opened.
@@ -149,10 +152,13 @@ class LocationsRebuilder:
                     f"{self.index.directory}: {damage}; nothing was changed: restore the logs, or add"
                     " --skip-damaged to continue without them"
                 )
-            if damage:
+            if self.report.not_compared:
+                self._affected = None
+            if damage or self.report.not_compared:
+                block_apache(self.directories, self.fs)
                 affected = None if self._affected is None else set(map(_ledger_id, self._affected))
                 self.report.limbo_ledgers = put_in_limbo(self.index.directory, affected)
-                require_integrity_check(self.first_index)
+                require_integrity_check(self.directories.indexes[0])
             self.report.backup = new.install()
         return self.report
 

@@ -30,6 +30,7 @@ from bkctl.offline.repair.index_conversion import (
     idx_ledgers,
 )
 from bkctl.offline.repair.index_swap import check_free_space
+from bkctl.offline.repair.limbo import block_apache
 from bkctl.offline.repair.log_moves import gather, last_log_id, link, misplaced_bytes, new_ids
 from bkctl.offline.repair.preconditions import check_all_directories_given, check_cookie
 from bkctl.offline.repair.staged_change import StagedChange
@@ -224,6 +225,8 @@ def _to_databases(
             gather(directories.ledgers, staging, databases.locations, fs, progress)
             for logs in directories.ledgers:
                 change.retire(logs, [LAST_ID_NAME])
+    if databases.has_limbo:
+        block_apache(directories, fs)
     return converted
 
 

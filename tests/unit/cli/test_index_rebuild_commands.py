@@ -10,6 +10,7 @@ import pytest
 
 from bkctl.formats import cookie as cookie_format
 from bkctl.formats.index import entry_key
+from bkctl.formats.journal import GUARD_NAME
 from bkctl.storage.fs import OsFs
 from tests.support.golden_data import fixture_path
 from tests.support.sweeps import sweep
@@ -37,6 +38,24 @@ def conf(home: Path) -> str:
     path = home / "bk_server.conf"
     path.write_text(f"journalDirectories={home}/journal\nledgerDirectories={home}/ledgers\n")
     return str(path)
+
+
+def blocks_apache(home: Path) -> bool:
+    return (home / "journal" / "current" / GUARD_NAME).exists()
+
+
+@pytest.mark.parametrize("command", REBUILDS)
+def test_a_repair_without_limbo_lets_apache_start(bkctl: Bkctl, home: Path, command: tuple[str, ...]) -> None:
+    assert bkctl(*command, "-c", conf(home), "-y", "--skip-damaged").code == 0
+    assert not blocks_apache(home)
+
+
+def test_limbo_needs_the_journal_directories(bkctl: Bkctl, home: Path) -> None:
+    current = home / "ledgers" / "current"
+    shutil.rmtree(current / "locations")
+    result = bkctl("index", "rebuild", "locations", "-l", str(current), "-y")
+    assert (result.code, "add -j DIR" in result.err) == (2, True)
+    assert not list(current.glob("locations*"))
 
 
 def test_rebuilt_locations_are_reported_and_correct(bkctl: Bkctl, home: Path) -> None:
@@ -69,12 +88,13 @@ def test_a_compacted_index_has_no_space_for_deleted_entries(bkctl: Bkctl, home: 
     assert items(bkctl("index", "stats", "-c", conf(home), "-o", "json"))[0]["entries"] == 715
 
 
-def test_without_an_old_index_the_loss_is_reported_as_unknown(bkctl: Bkctl, home: Path) -> None:
+def test_without_an_old_index_all_ledgers_are_in_limbo(bkctl: Bkctl, home: Path) -> None:
     (home / "ledgers" / "current" / "locations").rename(home / "gone")
     result = bkctl("index", "rebuild", "locations", "-c", conf(home), "-y", "-o", "json")
     [row] = items(result)
     assert (row["state"], row["lost_entries"], row["not_compared"]) == ("rebuilt", None, "there is none")
-    assert "entries of a log that is missing would go unnoticed" in result.err
+    assert row["limbo_ledgers"] == 19
+    assert blocks_apache(home)
 
 
 def test_entries_of_unknown_ledgers_are_reported(bkctl: Bkctl, home: Path) -> None:
@@ -195,6 +215,7 @@ def test_corruption_is_code_7_and_names_the_way_on(bkctl: Bkctl, home: Path) -> 
     [row] = items(result)
     assert (row["state"], row["damaged_logs"], row["limbo_ledgers"]) == ("rebuilt", 1, 1)
     assert "1 ledger is in limbo" in result.err
+    assert blocks_apache(home)
 
 
 def test_a_corrupt_journal_is_code_7_and_skipping_it_doubts_everything(bkctl: Bkctl, home: Path) -> None:
@@ -212,6 +233,7 @@ def test_a_corrupt_journal_is_code_7_and_skipping_it_doubts_everything(bkctl: Bk
     with changed_ledgers(home / "ledgers" / "current") as ledgers:
         assert ledgers.flags() == 1
         assert {(data.fenced, data.limbo) for data in ledgers.load().values()} == {(True, True)}
+    assert blocks_apache(home)
     assert items(bkctl(*line, "--dry-run", "-o", "json"))[0]["records"] == 0
 
 

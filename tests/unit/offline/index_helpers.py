@@ -5,6 +5,7 @@ from pathlib import Path
 
 from bkctl.formats import entry_log
 from bkctl.formats.index import LedgerData
+from bkctl.offline.directories import BookieDirectories
 from bkctl.offline.indexes import DbIndex, entry_of
 from bkctl.storage.index import LedgersIndex, LocationsIndex
 from bkctl.storage.index.database import new_block_cache
@@ -16,6 +17,7 @@ def disk(tmp_path: Path, logs: Sequence[bytes], ledgers: Iterable[int] = (5, 6))
     """The `current` of a directory with these logs; its index of locations is right, where logs are whole."""
     current = tmp_path / "ledgers" / "current"
     current.mkdir(parents=True)
+    bookie_of(current)
     index = LedgersIndex.open(current / "ledgers")
     index.write({ledger_id: LedgerData(False, KEY) for ledger_id in ledgers}, [])
     index.close()
@@ -26,6 +28,13 @@ def disk(tmp_path: Path, logs: Sequence[bytes], ledgers: Iterable[int] = (5, 6))
             locations.put([entry.entry[:16]], [entry_log.pack_location(log_id, entry.position)])
     locations.close()
     return current
+
+
+def bookie_of(*currents: Path) -> BookieDirectories:
+    """Return a bookie with these ledger directories, and a journal directory beside the first one."""
+    journal = currents[0].parents[1] / "journal" / "current"
+    journal.mkdir(parents=True, exist_ok=True)
+    return BookieDirectories((journal,), currents, currents)
 
 
 def places(current: Path) -> dict[tuple[int, int], int]:

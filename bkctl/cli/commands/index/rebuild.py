@@ -95,8 +95,11 @@ def locations(
     """Rebuild the location index from the entry logs: `bkctl index rebuild locations -c FILE`.
 
     The command reads every entry and checks its digest. Every entry in the readable part of the old index
-    must be found again. The old index is kept as `locations.BACKUP-TIME`; delete it once the bookie runs
-    well. Exit code 4: the bookie is running; 7: a file is corrupt. In both cases, nothing was changed.
+    must be found again. If that index is not completely readable, all ledgers are put in limbo until the
+    bookie has compared them with their other replicas.
+
+    The old index is kept as `locations.BACKUP-TIME`; delete it once the bookie runs well. Exit code 4: the
+    bookie is running; 7: a file is corrupt. In both cases, nothing was changed.
     """
     rows = run_locations_rebuild(local, directory, skip_damaged=skip_damaged)
     emit("IndexLocationsRebuild", rows, _LOCATIONS_COLUMNS)
@@ -119,7 +122,7 @@ def run_locations_rebuild(
 
     def rebuild(number: int, stamp: str, progress: Callable[[int, int], None]) -> LocationsRebuild:
         index = DbIndex(directories.indexes[number], directories.ledgers[number])
-        rebuilder = LocationsRebuilder(index, logs[number], OsFs(), progress, directories.indexes[0])
+        rebuilder = LocationsRebuilder(index, logs[number], OsFs(), progress, directories)
         return rebuilder.scan() if is_dry_run() else rebuilder.rebuild(stamp, skip_damaged=skip_damaged)
 
     def row(found: LocationsRebuild) -> Row:
@@ -189,9 +192,8 @@ def run_ledgers_rebuild(
 
     def rebuild(number: int, stamp: str, progress: Callable[[int, int], None]) -> LedgersRebuild:
         rebuilder = LedgersRebuilder(
-            directories.indexes[number], logs[number], journal, OsFs(), progress, number,
-            len(directories.ledgers), directories.indexes[0],
-        )  # fmt: skip
+            directories.indexes[number], logs[number], journal, OsFs(), progress, number, directories
+        )
         return rebuilder.scan() if is_dry_run() else rebuilder.rebuild(stamp, skip_damaged=skip_damaged)
 
     def row(found: LedgersRebuild) -> Row:
@@ -232,7 +234,7 @@ def _directories(local: LocalBookie, only: str | None, *, journals_needed: bool)
     if not (is_dry_run() or global_options().read_only):
         _chosen(directories, only)  # an invalid --directory must not create anything
         directories = create_missing_currents(directories)
-    check_all_directories_given(directories, journals=journals_needed)
+    check_all_directories_given(directories, journals=bool(directories.journals))
     for directory in directories.indexes:
         if next(IdxIndex(directory, ()).ledgers(), None) is not None:
             raise RefusedError(
@@ -339,10 +341,7 @@ def report_next_steps(rows: list[Row], *, skip_damaged: bool = False) -> None:
         if row["state"] == "rebuilt" and row["backup"]:
             note(f"the old index is {row['backup']}; delete it once the bookie runs well")
         if row.get("not_compared"):
-            note(
-                f"{row['directory']}: entries of a log that is missing would go unnoticed, since the old"
-                f" index cannot be compared: {row['not_compared']}"
-            )
+            note(f"{row['directory']}: the old index cannot be compared: {row['not_compared']}")
         if row.get("unknown_entries"):
             note(
                 f"{row['directory']}: {count_of(row['unknown_entries'], 'entry belongs', 'entries belong')} "
@@ -353,7 +352,7 @@ def report_next_steps(rows: list[Row], *, skip_damaged: bool = False) -> None:
             will = "would be" if is_dry_run() else ("is" if row["limbo_ledgers"] == 1 else "are")
             note(
                 f"{row['directory']}: {count_of(row['limbo_ledgers'], 'ledger')} {will} in limbo: the "
-                "bookie responds 'unknown' for their missing entries"
+                "bookie responds 'unknown' for their missing entries, and an Apache bookie cannot start here"
             )
     would_refuse = is_dry_run() and not skip_damaged
     wrong = [row for row in rows if row["state"] in ("damaged", "failed") or (would_refuse and row["error"])]

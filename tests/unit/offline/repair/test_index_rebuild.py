@@ -23,7 +23,7 @@ from bkctl.storage.superseded import SupersededBytes
 from bkctl.types import DigestType
 from tests.support.collection import run_to_end
 from tests.unit.offline.bookie_disks import changed_ledgers, untouched
-from tests.unit.offline.index_helpers import KEY, disk, known, places
+from tests.unit.offline.index_helpers import KEY, bookie_of, disk, known, places
 from tests.unit.offline.sample_files import entries_of, flipped, journal_bytes, log_bytes, usual_journal
 
 pytestmark = pytest.mark.slow
@@ -33,7 +33,8 @@ FIRST = entry_log.FIRST_POSITION + entry_log.SIZE_BYTES
 
 def rebuilder(current: Path, first: Path | None = None) -> LocationsRebuilder:
     index = DbIndex(current, current)
-    return LocationsRebuilder(index, log_files([current]), OsFs(), lambda *_: None, first or current)
+    directories = bookie_of(first, current) if first else bookie_of(current)
+    return LocationsRebuilder(index, log_files([current]), OsFs(), lambda *_: None, directories)
 
 
 def rebuild(current: Path, first: Path | None = None, *, skip_damaged: bool = False) -> LocationsRebuild:
@@ -86,9 +87,9 @@ def test_batches_hold_every_entry(tmp_path: Path, monkeypatch: pytest.MonkeyPatc
     before = places(current)
     told: list[tuple[int, int]] = []
     index = DbIndex(current, current)
-    LocationsRebuilder(index, log_files([current]), OsFs(), lambda *n: told.append(n), current).rebuild(
-        "T", skip_damaged=False
-    )
+    LocationsRebuilder(
+        index, log_files([current]), OsFs(), lambda *n: told.append(n), bookie_of(current)
+    ).rebuild("T", skip_damaged=False)
     assert places(current) == before
     assert len(before) == 13
     assert told[-1][1] == 16
@@ -191,13 +192,14 @@ def test_an_entry_that_only_the_old_index_names_is_not_lost_in_silence(tmp_path:
     assert {ledger_id for ledger_id, _ in places(current)} == {5}
 
 
-def test_an_old_index_that_cannot_be_read_is_reported_and_not_needed(tmp_path: Path) -> None:
+def test_an_old_index_that_cannot_be_read_puts_all_ledgers_in_limbo(tmp_path: Path) -> None:
     current = disk(tmp_path, [log_bytes(entries_of(5, 3))])
     before = places(current)
     for table in (current / "locations").glob("*.sst"):
         table.unlink()
     report = rebuild(current)
     assert "locations" in report.not_compared
+    assert limbo(current) == {5, 6}
     assert places(current) == before
 
 
@@ -257,7 +259,7 @@ def test_a_timeout_leaves_everything(tmp_path: Path) -> None:
     with untouched(current / "locations"):
         with pytest.raises(TimeoutError):
             LocationsRebuilder(
-                DbIndex(current, current), log_files([current]), OsFs(), late, current
+                DbIndex(current, current), log_files([current]), OsFs(), late, bookie_of(current)
             ).rebuild("T", skip_damaged=True)
         assert not list(current.glob("*TEMP*"))
 
@@ -275,14 +277,14 @@ def rebuild_ledgers(
     skip_damaged: bool = False,
 ) -> LedgersRebuild:
     files = [] if journals is None else journal_files([journals])
+    directories = bookie_of(first or current, *[current] * (count - 1))
     return LedgersRebuilder(
-        current, log_files([current]), files, OsFs(), lambda *_: None, number, count, first or current
+        current, log_files([current]), files, OsFs(), lambda *_: None, number, directories
     ).rebuild("T", skip_damaged=skip_damaged)
 
 
 def journals_of(tmp_path: Path, *files: bytes) -> Path:
     directory = tmp_path / "journal" / "current"
-    directory.mkdir(parents=True)
     for number, data in enumerate(files, 1):
         (directory / f"{number:x}.txn").write_bytes(data)
     return directory
@@ -338,7 +340,13 @@ def test_ledgers_of_other_directories_stay_out(tmp_path: Path) -> None:
     rebuild_ledgers(current, journals_of(tmp_path, usual_journal()), number=1, count=2)
     assert known(current).keys() == {5}
     rebuild_ledgers_again = LedgersRebuilder(
-        current, [], journal_files([tmp_path / "journal" / "current"]), OsFs(), lambda *_: None, 0, 2, current
+        current,
+        [],
+        journal_files([tmp_path / "journal" / "current"]),
+        OsFs(),
+        lambda *_: None,
+        0,
+        bookie_of(current, current),
     ).scan()
     assert rebuild_ledgers_again.ledgers == 2  # 6 of the journal, 5 of the old index
 

@@ -150,6 +150,7 @@ from bkctl.offline.entry_logs import log_files
 from bkctl.offline.indexes import DbIndex
 from bkctl.offline.repair.ledgers_rebuild import LedgersRebuilder
 from bkctl.offline.repair.locations_rebuild import LocationsRebuilder
+from tests.unit.offline.index_helpers import bookie_of
 from tests.unit.offline.interrupted_fs import WatchedFs
 
 def rebuild(name, current, left):
@@ -167,9 +168,9 @@ def rebuild(name, current, left):
     index_swap.exchange = exchange
     logs = log_files([current])
     if name == "locations":
-        work = LocationsRebuilder(DbIndex(current, current), logs, fs, lambda *_: None, current)
+        work = LocationsRebuilder(DbIndex(current, current), logs, fs, lambda *_: None, bookie_of(current))
     else:
-        work = LedgersRebuilder(current, logs, [], fs, lambda *_: None, 0, 1, current)
+        work = LedgersRebuilder(current, logs, [], fs, lambda *_: None, 0, bookie_of(current))
     work.rebuild("T", skip_damaged=True)
 
 for step, current in enumerate(sys.argv[2:]):

@@ -9,6 +9,7 @@ import pytest
 
 from bkctl.errors import CorruptDataError, RefusedError
 from bkctl.formats.index import LedgerData, entry_key
+from bkctl.formats.journal import GUARD_NAME
 from bkctl.offline.directories import BookieDirectories
 from bkctl.offline.indexes import entry_of, find_indexes
 from bkctl.offline.repair.storage_conversion import convert_storage, finish_interrupted, plan
@@ -78,6 +79,15 @@ def test_ledgers_in_limbo_do_not_become_index_files(tmp_path: Path) -> None:
         ledgers.write({3: LedgerData(False, b"", limbo=True)}, [])
     with untouched(tmp_path), pytest.raises(RefusedError, match="in limbo, which"):
         plan(directories, OsFs(), ignored)
+
+
+@pytest.mark.parametrize("truncated", [False, True])
+def test_a_conversion_that_puts_a_ledger_in_limbo_blocks_apache(tmp_path: Path, truncated: bool) -> None:
+    directories = disk(tmp_path, SORTED)
+    if truncated:
+        min(directories.indexes[0].rglob("*.idx")).write_bytes(b"")
+    converted(directories, OsFs())
+    assert (directories.journals[0] / GUARD_NAME).exists() == truncated
 
 
 def test_a_missing_journal_stops_it(tmp_path: Path) -> None:

@@ -122,7 +122,7 @@ async def test_an_index_that_cannot_be_opened_is_offline_until_its_rebuild(tmp_p
         site.disks[number],
     ]
     command += ["-l", site.disks[0], "-l", site.disks[1]]
-    command += ["-j", *settings.journal_directories] if name == "ledgers" else []
+    command += ["-j", *settings.journal_directories]
     await asyncio.to_thread(subprocess.run, command, check=True)
     async with site.bookie() as server:
         await server.directory_manager.bring_online(number, keep_data=True)

@@ -323,7 +323,7 @@ async def test_a_crash_at_any_step_does_not_change_the_verdict(tmp_path, before,
 
 def rebuild_index(site, name):
     directories = ["-l", str(site.disks[0]), "-i", str(site.root / "index-0")]
-    journal = ["-j", str(site.root / "journal")] if name == "ledgers" else []
+    journal = ["-j", str(site.root / "journal")]
     command = [sys.executable, "-m", "bkctl", "index", "rebuild", name, *directories, *journal, "--yes"]
     return subprocess.run(command, capture_output=True, text=True, check=False)
 
