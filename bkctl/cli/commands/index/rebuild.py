@@ -13,7 +13,7 @@ from bkctl.cli.dry_run import check_offline_change, precondition, require_files_
 from bkctl.cli.options import global_options, is_dry_run
 from bkctl.cli.progress import counting_progress
 from bkctl.cli.render import Column, Row, emit
-from bkctl.cli.shared.bookie_options import DirectoryOptions, LocalBookie, StorageOptions
+from bkctl.cli.shared.bookie_options import DirectoryOptions, LocalBookie
 from bkctl.cli.traits import Traits
 from bkctl.errors import BadInputError, BookieStartError, CorruptDataError, RefusedError
 from bkctl.runtime.advice import Command
@@ -90,7 +90,7 @@ _LEDGERS_BYTES = 1 << 20
 @app.command("locations")
 @replace(_TRAITS, columns=lambda: _LOCATIONS_COLUMNS)
 def locations(
-    local: StorageOptions, directory: OneDirectory = None, skip_damaged: SkipDamaged = False
+    local: DirectoryOptions, directory: OneDirectory = None, skip_damaged: SkipDamaged = False
 ) -> None:
     """Rebuild the location index from the entry logs: `bkctl index rebuild locations -c FILE`.
 
