@@ -38,6 +38,11 @@ def one_line(text: str) -> str:
     return text if text.isprintable() else "".join(c if c.isprintable() else ascii(c)[1:-1] for c in text)
 
 
+def escape_lines(text: str) -> str:
+    """Apply `one_line` to each line of a text."""
+    return "\n".join(map(one_line, text.split("\n")))
+
+
 def without_controls(text: str) -> str:
     """Remove all control characters, which leaves the display width unchanged."""
     return text if text.isprintable() else _CONTROLS.sub("", text)

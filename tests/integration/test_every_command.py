@@ -21,6 +21,7 @@ from bkctl.metadata.drivers.zookeeper import ZooKeeperTree
 from tests.commands import EXAMPLES, RECORDS
 from tests.integration.every_command import HOSTILE, SHAPES_FILE, Samples, run, samples, shape_of
 from tests.support.command_line import CommandLine, has_begun, interrupted
+from tests.support.filter_check import all_columns_filterable
 from tests.support.polling import eventually
 from tests.support.socks_proxy import SocksServer, direct_hosts
 from tests.unit.cli.declared_traits import ON_CLUSTER
@@ -49,8 +50,9 @@ def made(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Samples]:
 
 
 @pytest.mark.parametrize("command", EXAMPLES)
-def test_json_has_its_golden_shape(made: Samples, command: str) -> None:
-    code, out, err = run([*made.command_line(command), "-o", "json"])
+def test_json_has_its_golden_shape_and_every_format_agrees(made: Samples, command: str) -> None:
+    with all_columns_filterable():
+        code, out, err = run([*made.command_line(command), "-o", "json"])
     assert code in VERDICTS, err
     document = json.loads(out)
     shape, golden = shape_of(document), SHAPES[command]

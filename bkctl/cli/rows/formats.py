@@ -11,7 +11,7 @@ from typing import Any, ClassVar, TextIO
 from bkctl.cli.options import GlobalOptions, Output
 from bkctl.cli.row_batch import RowBatch
 from bkctl.cli.rows.columns import Column, Row, in_script_order, named_columns
-from bkctl.runtime.text import one_line
+from bkctl.runtime.text import escape_lines
 
 API_VERSION = "bkctl/v1"
 _BLOCK_CHARS = 8 << 10  # lines are joined up to the size of stdout's buffer, because it may be unbuffered
@@ -169,7 +169,7 @@ class CsvFormat(RowFormat):
 
 
 class DocumentFormat(RowFormat):
-    """Collects all rows, for a format that needs the whole document."""
+    """Collects all rows as plain JSON values, for a format that needs the whole document."""
 
     waits = True
 
@@ -179,7 +179,7 @@ class DocumentFormat(RowFormat):
         self.document: dict[str, Any] = {"apiVersion": API_VERSION, "kind": kind, "items": self._items}
 
     def write(self, rows: Iterable[Row]) -> None:
-        self._items.extend(dict(self._picked(row)) for row in rows)
+        self._items.extend(json.loads(json.dumps(dict(self._picked(row)))) for row in rows)
 
 
 class YamlFormat(DocumentFormat):
@@ -188,7 +188,12 @@ class YamlFormat(DocumentFormat):
     def end(self) -> None:
         import yaml
 
-        dumper = getattr(yaml, "CSafeDumper", yaml.SafeDumper)
+        def represent_text(dumper: yaml.SafeDumper, text: str) -> yaml.Node:
+            # YAML cannot hold the lone surrogates of undecodable file names.
+            return dumper.represent_str(text.encode(errors="backslashreplace").decode())
+
+        dumper: Any = type("Dumper", (getattr(yaml, "CSafeDumper", yaml.SafeDumper),), {})
+        dumper.add_representer(str, represent_text)
         yaml.dump(self.document, self._escaped, Dumper=dumper, sort_keys=False, allow_unicode=True)
         super().end()
 
@@ -229,7 +234,7 @@ class _SanitizedTerminal:
         self._stream = stream
 
     def write(self, text: str) -> int:
-        return self._stream.write("\n".join(map(one_line, text.split("\n"))))
+        return self._stream.write(escape_lines(text))
 
 
 def _csv_cells(values: Iterable[Any]) -> list[Any]:
