@@ -3,9 +3,9 @@
 from collections.abc import Collection, Sequence
 
 from bkctl.cli.confirm import note
-from bkctl.cli.option_warnings import warn_ambiguous, warn_ignored
+from bkctl.cli.option_warnings import warn_ignored
 from bkctl.cli.options import GlobalOptions, Output, global_options
-from bkctl.cli.rows.columns import Column, named_columns
+from bkctl.cli.rows.columns import Column
 
 FORMAT_OPTIONS = ("--output", "--columns", "--query", "--no-headers")
 _ROW_OPTIONS = (*FORMAT_OPTIONS, "--filter", "--sort", "--limit")
@@ -34,15 +34,8 @@ def warn_if_held_back() -> None:
 
 
 def warn_about_format(form: Output, columns: Sequence[Column], options: GlobalOptions) -> None:
-    """Warn about the options that the format ignores, and about a query on columns that it cannot see."""
+    """Warn about the options that the format ignores."""
     if options.no_headers and form in (Output.JSON, Output.JSONL, Output.YAML):
         warn_ignored("--no-headers", f"with {form} output")
-    if options.query is not None:
-        from bkctl.cli.query import item_fields
-
-        printed = named_columns(options.columns, columns) or columns
-        omitted = {column.key for column in columns} - {column.key for column in printed}
-        if names := ", ".join(sorted(omitted & item_fields(options.query))):
-            warn_ambiguous(f"--query sees null for {names}; add that to --columns", asks=False)
-    elif form is Output.NAME and len(options.columns) > 1:
+    if options.query is None and form is Output.NAME and len(options.columns) > 1:
         warn_ignored("--columns", "after its first column with -o name")
