@@ -18,6 +18,7 @@ from importlib import import_module
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from bkctl.runtime.text import one_line
 from bkctl.runtime.user_directories import user_directory
 
 if TYPE_CHECKING:
@@ -51,7 +52,7 @@ def print_completions(words: Sequence[str]) -> int:
     signal.setitimer(signal.ITIMER_REAL, left_s + 2 * _POLL_S)
     try:
         kind, *line = words
-        text = "".join(f"{value}\t{what}\n" for value, what in _values(kind, line, deadline_s))
+        text = "".join(f"{value}\t{one_line(what)}\n" for value, what in _values(kind, line, deadline_s))
         sys.stdout.write(text)
         sys.stdout.flush()
     except Exception:  # an error message would land in the middle of the command line
@@ -68,7 +69,7 @@ def print_fresh_values(words: Sequence[str]) -> int:
     context = _context_of(line)
     configure_client_security(context)
     found = _asked(kind, context.metadata_uri)
-    sys.stdout.writelines(f"{value}\t{what}\n" for value, what in found if _VALUE.fullmatch(value))
+    sys.stdout.writelines(f"{value}\t{one_line(what)}\n" for value, what in found if _VALUE.fullmatch(value))
     return 0
 
 
@@ -126,7 +127,7 @@ def _files(line: Sequence[str], names: tuple[str, str], key: str, suffix: str) -
     directories = [directory] if directory else []
     if conf and not directories:
         with open(conf, encoding="utf-8", errors="replace") as file:
-            lines = re.findall(rf"(?m)^\s*{key}\s*[=:]\s*(.*?)\s*$", file.read(_CACHE_BYTES_MAX))
+            lines = re.findall(rf"(?m)^[ \t]*{key}[ \t]*[=:](.*)", file.read(_CACHE_BYTES_MAX))
         directories = [name.strip() for text in lines for name in text.split(",")]
     found = (name for path in directories for name in os.listdir(Path(path, "current")))
     return [(name, "") for name in sorted(found) if name.endswith(suffix)][:_VALUES_MAX]
@@ -192,8 +193,7 @@ def _refresh(path: Path, kind: str, context: "Context") -> None:
             values = _cached(path)  # keep the old values, and do not query the store again for a while
         replace_file(
             path,
-            "".join(f"{value}\t{what}\n" for value, what in values if _VALUE.fullmatch(value)),
-            0o666,
+            "".join(f"{value}\t{one_line(what)}\n" for value, what in values if _VALUE.fullmatch(value)),
             sync=False,
         )
 

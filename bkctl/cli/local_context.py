@@ -16,7 +16,7 @@ from bkctl.config.contexts import (
 from bkctl.config.instances import Replacement, known_cluster, record_replacement
 from bkctl.errors import BkctlError, ConflictError, MetadataUnreachableError, NotFoundError
 from bkctl.localcluster.state import ClusterState, directory_of, read_state
-from bkctl.runtime.advice import Command
+from bkctl.runtime.advice import Command, quote
 from bkctl.runtime.paths import path_exists
 
 
@@ -89,7 +89,8 @@ def require_running(context: Context, *, leave: bool) -> None:
     directory = directory_of(context.metadata_uri)
     raise MetadataUnreachableError(
         f"the local cluster '{context.name}' is not running: start it with "
-        f"`{Command('cluster up -d --dir', directory)}`, or read its metadata with -C {context.name}{now}"
+        f"`{Command('cluster up -d --dir', directory)}`, or read its metadata with"
+        f" -C {quote(context.name)}{now}"
     )
 
 

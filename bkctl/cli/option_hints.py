@@ -7,7 +7,7 @@ _SIMILAR = 0.7  # of the names without their dashes, which would make all option
 
 # The spellings of other tools, and the options that replace them. The first one that the command has applies.
 _EQUIVALENTS = {
-    **{f"--{form}": (f"-o {form}",) for form in ("json", "jsonl", "yaml", "csv", "wide")},
+    **{f"--{form}": (f"-o {form:s}",) for form in ("json", "jsonl", "yaml", "csv", "wide")},
     "--format": ("--output",),
     "--jq": ("--query",),
     "--fields": ("--columns",),

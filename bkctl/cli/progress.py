@@ -10,6 +10,7 @@ from typing import Any
 from bkctl.cli.event_loop import termination_signals
 from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.options import global_options
+from bkctl.runtime.text import one_line
 
 _Update = Callable[[float, str], None]
 _DRAWN_INTERVAL_S = 0.1
@@ -29,11 +30,17 @@ def progress(title: str, total: float | None) -> Iterator[_Update]:
     from rich.console import Console
     from rich.progress import BarColumn, Progress, TextColumn, TimeElapsedColumn
 
-    columns = (TextColumn("{task.description}"), BarColumn(), TextColumn("{task.fields[words]}"))
+    head, tail = (TextColumn(form, markup=False) for form in ("{task.description}", "{task.fields[words]}"))
     bar = Progress(
-        *columns, TimeElapsedColumn(), console=Console(stderr=True), auto_refresh=False, transient=True
+        head,
+        BarColumn(),
+        tail,
+        TimeElapsedColumn(),
+        console=Console(stderr=True),
+        auto_refresh=False,
+        transient=True,
     )
-    task = bar.add_task(title, total=total, words="")
+    task = bar.add_task(one_line(title), total=total, words="")
 
     next_s = 0.0
 
@@ -42,7 +49,7 @@ def progress(title: str, total: float | None) -> Iterator[_Update]:
         now = time.monotonic()
         if now >= next_s:
             next_s = now + _DRAWN_INTERVAL_S
-            bar.update(task, completed=done, words=words, refresh=True)
+            bar.update(task, completed=done, words=one_line(words), refresh=True)
 
     with bar:
         yield update
@@ -70,7 +77,7 @@ def open_ended_progress(title: str) -> Iterator[Callable[[int, str], None]]:
             if on_terminal:
                 draw(done, status)
             else:
-                sys.stderr.write(f"{title}: {status}\n")
+                sys.stderr.write(one_line(f"{title}: {status}") + "\n")
                 sys.stderr.flush()
 
         yield update

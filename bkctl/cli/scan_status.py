@@ -13,6 +13,7 @@ from functools import partial
 from typing import Any
 
 from bkctl.metadata.scan import progress_listener
+from bkctl.runtime.text import one_line
 
 _NODES_MIN = 1_000  # a poll reads fewer, and is not shown
 _QUIET_S = 1.0  # without output, before the line appears
@@ -88,7 +89,7 @@ class _StatusLine:
             return
         if now_s >= self._output_s + _QUIET_S and not self._is_mid_line:
             counts = self._text or f"{self._listed:,} nodes listed, {self._read:,} read"
-            text = f"scanning: {counts}, {now_s - self._started_s:.0f} s"
+            text = f"scanning: {one_line(counts)}, {now_s - self._started_s:.0f} s"
             with suppress(OSError):  # a line that wraps could not be erased
                 text = text[: (os.get_terminal_size(self._terminal.fileno()).columns or 80) - 1]
             self._show(text)

@@ -4,6 +4,8 @@ A message never spells out a command. It embeds a `Command`, which adds the opti
 
     f"see '{Command('gc status', bookie_id)}'"    # see 'bkctl -C prod gc status b1:3181'
 
+A suggested option, or an argument of another program, passes through `quote`.
+
 The command line installs that selection with `addressing`. It applies to the whole process, like the
 credentials. In an application that uses the library, commands have no such options.
 """
@@ -11,7 +13,7 @@ credentials. In an application that uses the library, commands have no such opti
 import contextlib
 import re
 import shlex
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from typing import NamedTuple
 
 PROGRAM = "bkctl"
@@ -36,9 +38,10 @@ ON_BOOKIE = frozenset({
 
 _SELECTING = frozenset({"-C", "-u", "-c", "--dir", "--standalone", "--pid", "--replay", "--help"})
 _NOT_ONE_BOOKIE = frozenset({"--all", "--deletions"})
-# Servers put commands in quotes, with their own selection or, in earlier releases, with none.
+# Servers put commands in quotes, with their own selection or, in earlier releases, with none. A quote
+# after a space or a dollar sign begins an argument, and such a command stays as it is.
 _RECEIVED = re.compile(
-    r"(?<=(['`]))bkctl(?: (?:-[Cuc]|--proxy-url) (?:'[^']*'|[^\s'])+)* ([a-z][^'`]*)(?=\1)"
+    r"(?<=(['`]))bkctl(?: (?:-[Cuc]|--proxy-url) (?:'[^']*'|[^\s'])+)* ([a-z][^'`]*)(?<![ $])(?=\1)"
 )
 _REMOTE = ("gc ", "scrub ", "bookie why-readonly", "bookie readonly")  # these also reach another machine
 _REMOTE_ON_BOOKIE = re.compile(r"(?:gc|scrub|bookie why-readonly) ?\w*")
@@ -90,8 +93,8 @@ class Command:
 
     def __str__(self) -> str:
         selection = _selection_for(self.words, self._has_arguments)
-        quoted = (word if word == PROXY_FROM_VARIABLE else shlex.quote(word) for word in selection)
-        return " ".join([PROGRAM, *quoted, *map(shlex.quote, self.words)])
+        quoted = (word if word == PROXY_FROM_VARIABLE else quote(word) for word in selection)
+        return " ".join([PROGRAM, *quoted, *map(quote, self.words)])
 
     def __repr__(self) -> str:
         return f"Command({shlex.join(self.words)!r})"
@@ -105,7 +108,7 @@ class Command:
     @property
     def unaddressed(self) -> str:
         """The command without a cluster, for a text that only mentions it or applies to any cluster."""
-        return shlex.join([PROGRAM, *self.words])
+        return join_quoted([PROGRAM, *self.words])
 
 
 class Advice:
@@ -118,6 +121,29 @@ class Advice:
 
     def __str__(self) -> str:
         return self.text.format(*self.commands) if self.commands else self.text
+
+
+def quote(value: object) -> str:
+    """Return a word that a shell reads as exactly this value, also after a message has been formatted.
+
+    Messages escape invisible characters and merge spaces, so such a value gets the form `$'a\\011b'`.
+    """
+    text = str(value)
+    if text.isprintable() and "  " not in text:
+        return shlex.quote(text)
+    return f"$'{''.join(map(_escape_for_shell, text))}'"
+
+
+def _escape_for_shell(character: str) -> str:
+    if character.isprintable() and character not in " '\\":
+        return character
+    errors = "surrogateescape" if "\udc80" <= character <= "\udcff" else "surrogatepass"
+    return "".join(f"\\{byte:03o}" for byte in character.encode(errors=errors))
+
+
+def join_quoted(words: Iterable[object]) -> str:
+    """Return the command line of another program."""
+    return " ".join(map(quote, words))
 
 
 def literal(argument: str) -> tuple[str, ...]:

@@ -9,11 +9,12 @@ Source: systemd.exec(5) for JOURNAL_STREAM, and sd-daemon(3) for the priority pr
 import json
 import logging
 import os
+import re
 import sys
 import threading
 from typing import Any, TextIO
 
-from bkctl.runtime.text import one_line, soft_wrap
+from bkctl.runtime.text import escape_lines, one_line, soft_wrap
 from bkctl.runtime.timestamps import iso_time
 
 log = logging.getLogger("bkctl")
@@ -23,12 +24,16 @@ LEVELS = {"debug": logging.DEBUG, "info": logging.INFO, "warning": logging.WARNI
 _FORMATS = ("text", "journald", "json")
 _PRIORITIES = {logging.CRITICAL: 2, logging.ERROR: 3, logging.WARNING: 4, logging.INFO: 6, logging.NOTSET: 7}
 _JOURNALD_CHARS_MAX = 8192  # journald splits a line at 48 KiB, and the rest would lose its priority
+_COLORED_SYMBOL = re.compile(r"(?:\x1b\[3[1-3]m[✓✗!?+x]\x1b\[0m)?")
 
 
 class _TextFormatter(logging.Formatter):
     def formatMessage(self, record: logging.LogRecord) -> str:  # noqa: N802 as logging names it
         record.message = one_line(record.message)
         return super().formatMessage(record)
+
+    def format(self, record: logging.LogRecord) -> str:
+        return escape_lines(super().format(record))  # a traceback quotes the messages of its exceptions
 
 
 class _TerminalFormatter(_TextFormatter):
@@ -37,7 +42,7 @@ class _TerminalFormatter(_TextFormatter):
         self._stream = stream
 
     def format(self, record: logging.LogRecord) -> str:
-        return fit_terminal(super().format(record), self._stream)
+        return wrap_for_terminal(super().format(record), self._stream)
 
 
 class _JournaldFormatter(_TextFormatter):
@@ -47,7 +52,7 @@ class _JournaldFormatter(_TextFormatter):
         priority = next(number for level, number in _PRIORITIES.items() if record.levelno >= level)
         return "\n".join(
             f"<{priority}>{line[start : start + _JOURNALD_CHARS_MAX]}"
-            for line in map(one_line, super().format(record).split("\n"))
+            for line in super().format(record).split("\n")
             for start in range(0, len(line), _JOURNALD_CHARS_MAX)
         )
 
@@ -97,7 +102,7 @@ def configured_level_name() -> str:
 def message_line(stream: TextIO, level: int, text: str) -> str:
     """Format a message that bypasses the loggers like a record of `stream`.
 
-    In a text log it is unchanged, and on a terminal it wraps between words.
+    In a text log it is only escaped, and on a terminal it also wraps between words.
     """
     if formatter := _structured_formatter(stream):
         text = formatter.format(logging.LogRecord(log.name, level, "", 0, text, None, None))
@@ -107,7 +112,14 @@ def message_line(stream: TextIO, level: int, text: str) -> str:
 
 
 def fit_terminal(text: str, stream: TextIO) -> str:
-    """Make a terminal wrap the lines of a text between words. For other streams, return it unchanged."""
+    """Escape the lines of a text, and wrap them. The text may begin with a coloured status symbol."""
+    symbol = _COLORED_SYMBOL.match(text)
+    assert symbol is not None  # it may be empty
+    return wrap_for_terminal(symbol[0] + escape_lines(text[symbol.end() :]), stream)
+
+
+def wrap_for_terminal(text: str, stream: TextIO) -> str:
+    """Make a terminal wrap escaped lines between words. For other streams, return them unchanged."""
     if not (columns := _terminal_columns(stream)):
         return text
     return "\n".join(soft_wrap(line, columns) for line in text.split("\n"))
@@ -122,7 +134,7 @@ def _terminal_columns(stream: TextIO) -> int:
 
 def print_ready(text: str) -> None:
     """Print a service's `ready` line, with a priority if stdout is the journal and the log has them too."""
-    line = f"ready {text}"
+    line = f"ready {one_line(text)}"
     in_journal = sys.stdout is not None and _is_journald(sys.stdout)
     if in_journal and isinstance(_structured_formatter(sys.stdout), _JournaldFormatter):
         line = f"<{_PRIORITIES[logging.INFO]}>{line}"

@@ -11,7 +11,6 @@ process list. A source has one of these forms:
 import json
 import logging
 import os
-import shlex
 import stat
 import sys
 from collections.abc import Iterator
@@ -22,6 +21,7 @@ from pathlib import Path
 
 from bkctl.errors import BadInputError
 from bkctl.runtime import text as user_text
+from bkctl.runtime.advice import quote
 
 PROMPT = "prompt"
 _ENV = "env:"
@@ -113,10 +113,7 @@ def warn_if_exposed(path: Path, content: str = "passwords") -> None:
     with suppress(OSError):
         if (mode := path.stat().st_mode) & (stat.S_IROTH | stat.S_IWOTH):
             access = "read" if mode & stat.S_IROTH else "change"
-            warn_once(
-                f"{path} has {content}, and every user may {access} it;"
-                f" run: chmod o-rwx {shlex.quote(str(path))}"
-            )
+            warn_once(f"{path} has {content}, and every user may {access} it; run: chmod o-rwx {quote(path)}")
 
 
 @lru_cache(maxsize=256)
@@ -156,7 +153,7 @@ def _prompt(what: str) -> str:
         from getpass import getpass
 
         try:
-            _prompted[key] = getpass(f"{what[:1].upper()}{what[1:]}: ")
+            _prompted[key] = getpass(user_text.one_line(f"{what[:1].upper()}{what[1:]}: "))
         except EOFError:
             raise BadInputError(f"{what}: no input was entered") from None
     return _prompted[key]

@@ -9,12 +9,12 @@ The file is reloaded when it changes. If the new content is invalid, the previou
 
 import hashlib
 import re
-import shlex
 import stat
 from contextlib import suppress
 from pathlib import Path
 
 from bkctl.errors import BadInputError
+from bkctl.runtime.advice import quote
 from bkctl.security.reloading_file import ReloadingFile
 from bkctl.security.secrets import read_private
 
@@ -40,9 +40,7 @@ def _read(path: Path) -> dict[bytes, str]:
     text = read_private(path, "the tokens of the admin services", _BYTES_MAX)
     with suppress(OSError):
         if path.stat().st_mode & stat.S_IWOTH:
-            raise BadInputError(
-                f"every user may add a token to {path}; run: chmod o-rwx {shlex.quote(str(path))}"
-            )
+            raise BadInputError(f"every user may add a token to {path}; run: chmod o-rwx {quote(path)}")
     return parse(text, str(path))
 
 

@@ -4,7 +4,7 @@ from bkctl.errors import NoNodeError, NotFoundError
 from bkctl.formats.log_binding import DEFAULT_PATH
 from bkctl.formats.service_uri import ServiceUri
 from bkctl.metadata.api import MetadataTree
-from bkctl.runtime.advice import Command
+from bkctl.runtime.advice import Command, quote
 from bkctl.streams.binding import bind_namespace
 from bkctl.streams.discovery import binding_in, find_namespaces
 
@@ -25,7 +25,7 @@ async def bind_default_namespace(tree: MetadataTree, uri: ServiceUri, *, dry_run
         reason = "that node already exists and may belong to another application"
     except NoNodeError:
         if found.paths:
-            reason = f"the cluster has one at {found.paths[0]}; use --namespace {found.paths[0]}"
+            reason = f"the cluster has one at {found.paths[0]}; use --namespace {quote(found.paths[0])}"
         elif found.unsearched:
             reason = f"the cluster may have one below {found.unsearched[0]}"
         else:

@@ -7,7 +7,6 @@ own, so it prompts and shows progress exactly as it does on the command line.
 import asyncio
 import enum
 import re
-import shlex
 import time
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
@@ -22,6 +21,7 @@ from textual.screen import ModalScreen
 from textual.widgets import Static
 
 from bkctl.errors import BkctlError
+from bkctl.runtime.advice import join_quoted
 from bkctl.tui import numbers
 from bkctl.tui.actions import Action, Danger, command_of
 from bkctl.tui.commands import INTERRUPT, CommandInfo, Commands, CommandTerminal, Outcome
@@ -184,7 +184,7 @@ class CommandPane(ModalScreen[None]):
         self._phase, self._verdict = phase, verdict
         title = str(self._action.command)
         if len(title) > self._top.size.width - _TITLE_MARGIN:  # a long URI must not hide what is run
-            title = f"{shlex.join(self._action.words)} on {self._top.cluster}"
+            title = f"{join_quoted(self._action.words)} on {self._top.cluster}"
         for box in self.query("#box"):
             box.border_title = Text(title)
             box.border_subtitle = f"{'u: undo   ' if self._undo else ''}{phase.value}"

@@ -1,6 +1,5 @@
 """Modal dialogs that request a line of text, a confirmation, or a choice from a menu."""
 
-import shlex
 from collections.abc import Iterable, Sequence
 from typing import Any, ClassVar
 
@@ -12,6 +11,7 @@ from textual.containers import Vertical
 from textual.screen import ModalScreen
 from textual.widgets import Input, Static
 
+from bkctl.runtime.advice import join_quoted
 from bkctl.tui.actions import Action, Danger, key_name
 from bkctl.tui.contexts import ContextChoice
 from bkctl.tui.palette import Palette
@@ -191,5 +191,5 @@ _COLUMNS: list[Column[Action]] = [
     Column("title", "ACTION", 25, lambda a: a.title, flexible=True, width_max=40),
     Column("danger", "", max(len(danger.value) for danger in Danger), lambda a: a.danger.value, _danger),
     # As they are entered after `:`. With a URI, every row would show only that.
-    Column("command", "COMMAND", 16, lambda a: shlex.join(a.words), flexible=True, width_max=80, rank=1),
+    Column("command", "COMMAND", 16, lambda a: join_quoted(a.words), flexible=True, width_max=80, rank=1),
 ]

@@ -67,7 +67,7 @@ async def record(top: TopHost) -> None:
         top.notify(words, title="recorded", timeout=10, markup=False)
         return
     if top.is_web:
-        top.notify(f"a browser cannot record; use: {Command('top --record FILE')}", timeout=6)
+        top.notify(f"a browser cannot record; use: {Command('top --record FILE')}", timeout=6, markup=False)
         return
     now_ms = feed.now_ms()
     try:
@@ -135,7 +135,9 @@ async def run_line(top: TopHost, history: list[str]) -> None:
 async def switch_context(top: TopHost) -> None:
     """Show the context menu and leave for the chosen context, after a warning if it cannot be reached."""
     if top.contexts is None:
-        top.notify(f"a recording and a browser cannot switch; use: {Command('top -C NAME')}", timeout=6)
+        top.notify(
+            f"a recording and a browser cannot switch; use: {Command('top -C NAME')}", timeout=6, markup=False
+        )
         return
     try:
         choices = top.contexts.choices()
@@ -143,7 +145,9 @@ async def switch_context(top: TopHost) -> None:
         top.notify(_error_text(error), severity="error", timeout=8, markup=False)
         return
     if all(choice.current for choice in choices):
-        top.notify(f"there is no other context; add one: {Command('context add NAME URI')}", timeout=6)
+        top.notify(
+            f"there is no other context; add one: {Command('context add NAME URI')}", timeout=6, markup=False
+        )
         return
     choice = await top.push_screen_wait(ContextMenu(choices, top.palette))
     if choice is None or choice.current:

@@ -23,7 +23,7 @@ PULSAR_PREFIX = "PULSAR_PREFIX_"
 
 _BOOKKEEPER_PREFIX = "BK_"
 _KEY = re.compile(r"[\w.-]+", re.ASCII)
-_MENTIONED_KEY = re.compile(r"^[ \t]*#?[ \t]*([\w.-]+)[ \t]*=", re.ASCII | re.MULTILINE)
+_MENTIONED_KEY = re.compile(r"^[ \t]*+#?[ \t]*([\w.-]+)[ \t]*=", re.ASCII | re.MULTILINE)
 
 
 def apply_config(arguments: Sequence[str]) -> int:
@@ -36,7 +36,7 @@ def apply_config(arguments: Sequence[str]) -> int:
     options = parser.parse_args(arguments)
     for path in options.files:
         if path.suffix == ".sh":
-            print(f"[{path}] unchanged, because the scripts read their variables from the environment")
+            _report(path, "unchanged, because the scripts read their variables from the environment")
         else:
             _update(path, options.prefix)
     return 0
@@ -76,7 +76,11 @@ def _update(path: Path, prefix: str) -> None:
         ) from error
     if new != data:
         path.write_bytes(new)  # in place, because the file may be a mount point
-    print(f"[{path}] set {', '.join(settings) or 'no key'}")  # without the values, which may be secrets
+    _report(path, f"set {', '.join(settings) or 'no key'}")  # without the values, which may be secrets
+
+
+def _report(path: Path, text: str) -> None:
+    print(user_text.one_line(f"[{path}] {text}"))
 
 
 def _unescaped(key: str, value: str) -> str:

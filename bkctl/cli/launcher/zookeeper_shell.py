@@ -6,6 +6,7 @@ Source: ZooKeeper's ZooKeeperMain.
 import argparse
 import asyncio
 import os
+import sys
 from collections.abc import Sequence
 
 from bkctl.client.factory import configure_process, new_tree
@@ -13,6 +14,7 @@ from bkctl.config.security import read_client_conf
 from bkctl.errors import BadInputError, ConflictError, NodeExistsError, NoNodeError, NotFoundError
 from bkctl.formats import service_uri
 from bkctl.metadata.api import MetadataTree
+from bkctl.runtime.text import escape_lines
 
 
 def zookeeper_shell(arguments: Sequence[str]) -> int:
@@ -30,7 +32,8 @@ def zookeeper_shell(arguments: Sequence[str]) -> int:
         raise BadInputError(f"the path '{options.path}' must start with /")
     configure_process(read_client_conf(os.devnull))  # as in Java, only system properties apply
     tree = new_tree(service_uri.parse(f"metadata-store:zk:{options.server}"))
-    print(asyncio.run(run_command(tree, options.command, options.path, os.fsencode(options.data))))
+    output = asyncio.run(run_command(tree, options.command, options.path, os.fsencode(options.data)))
+    print(escape_lines(output) if sys.stdout.isatty() else output)
     return 0
 
 

@@ -95,7 +95,7 @@ class TableFormat(RowFormat):
         """Write a table whose rows are all known, so that a terminal can omit what is empty."""
         if self._for_people and not self._measured:
             if self._empty and not self._options.quiet:
-                print(self._empty, file=sys.stderr)
+                print(one_line(self._empty), file=sys.stderr)
             return
         if self._for_people and not self._chosen:
             first, *others = self._shown

@@ -1,7 +1,6 @@
 """Reads the entries of `ledger write` and `log write` from standard input or from files."""
 
 import os
-import shlex
 import sys
 from collections.abc import AsyncIterator, Sequence
 from dataclasses import dataclass, field
@@ -13,7 +12,7 @@ from bkctl.errors import BadInputError
 from bkctl.formats.frame import FRAME_BYTES_MAX
 from bkctl.operations.ledgers.framing import EntrySplitter, Framing, LengthPrefixSplitter, LineSplitter
 from bkctl.operations.ledgers.unterminated_lines import UnterminatedLines
-from bkctl.runtime.advice import Command
+from bkctl.runtime.advice import Command, quote
 from bkctl.runtime.paths import is_directory
 
 _ADD_BYTES = 128  # the maximum overhead of an add request
@@ -23,10 +22,9 @@ def how_to_write(words: Sequence[str], command: Command) -> str:
     """Return advice for a user who has passed the text or the file to write as arguments of `command`."""
     if os.path.isfile(words[0]):
         return (
-            f"to write the lines of a file: {command} < {shlex.quote(words[0])}; whole files need"
-            " --entry-per file"
+            f"to write the lines of a file: {command} < {quote(words[0])}; whole files need --entry-per file"
         )
-    return f"to write a line: echo {shlex.quote(' '.join(words)[:100])} | {command}"
+    return f"to write a line: echo {quote(' '.join(words)[:100])} | {command}"
 
 
 @dataclass(frozen=True, slots=True)

@@ -5,7 +5,6 @@ and each one is a single line. Its steps are joined with `&&`, so that none of t
 """
 
 import os
-import shlex
 import shutil
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
@@ -17,7 +16,7 @@ from bkctl.errors import BadInputError
 from bkctl.formats.cookie import Cookie
 from bkctl.offline.directories import CURRENT
 from bkctl.offline.repair.expansion import index_directories, ledger_directories
-from bkctl.runtime.advice import Command
+from bkctl.runtime.advice import Command, join_quoted
 from bkctl.runtime.paths import is_regular_file, path_exists
 from bkctl.runtime.text import format_bytes
 from bkctl.server.mounts import mounted_points
@@ -117,4 +116,4 @@ def _config_set(conf: Path, values: Mapping[str, str]) -> Command:
 
 
 def _command(*steps: Command | list[str]) -> str:
-    return "  " + " && ".join(shlex.join(step) if isinstance(step, list) else str(step) for step in steps)
+    return "  " + " && ".join(join_quoted(step) if isinstance(step, list) else str(step) for step in steps)

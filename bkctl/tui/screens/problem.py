@@ -1,6 +1,5 @@
 """The screen for one incident: what is wrong, what it means, what to run, and which ledgers it affects."""
 
-import shlex
 from collections.abc import Sequence
 from typing import ClassVar
 
@@ -13,7 +12,7 @@ from bkctl.monitoring.causes import Incident, incidents_of, name_of
 from bkctl.monitoring.health_codes import EXPLANATIONS
 from bkctl.monitoring.remedies import AffectedLedger, Remedy, affected_bookie, named_ledgers, remedies_for
 from bkctl.monitoring.snapshot import LedgerQuery, Problem
-from bkctl.runtime.advice import readdress
+from bkctl.runtime.advice import join_quoted, readdress
 from bkctl.runtime.text import one_line
 from bkctl.tui.actions import Action, Danger, Selection
 from bkctl.tui.equivalents import Equivalent, ledgers_by_id
@@ -172,7 +171,7 @@ def _finding(problem: Problem, palette: Palette) -> Text:
 
 
 _REMEDY_COLUMNS: list[Column[Remedy]] = [
-    Column("command", "COMMAND", 44, lambda each: shlex.join(each.words), flexible=True, width_max=80),
+    Column("command", "COMMAND", 44, lambda each: join_quoted(each.words), flexible=True, width_max=80),
     Column(
         "purpose", "PURPOSE", 28, lambda each: each.purpose, lambda each, p, w: Text(each.purpose, p.muted),
         flexible=True, rank=1,

@@ -1,6 +1,5 @@
 """`bkctl cluster rolling-restart`: restarts the bookies one at a time with the operator's command."""
 
-import shlex
 from typing import TYPE_CHECKING, Annotated
 
 import click
@@ -17,7 +16,7 @@ from bkctl.cli.render import Column, Row, emit
 from bkctl.cli.run_admin import run_admin
 from bkctl.cli.traits import Traits
 from bkctl.config.contexts import script_environment
-from bkctl.runtime.advice import Command
+from bkctl.runtime.advice import Command, join_quoted
 from bkctl.runtime.text import count_of
 
 if TYPE_CHECKING:
@@ -27,7 +26,7 @@ _PLAN_COLUMNS = [
     Column("bookie_id"),
     Column("verdict", words=("yes", "no", "done")),
     Column("reasons"),
-    Column("command", text=shlex.join),
+    Column("command", text=join_quoted),
 ]
 _COLUMNS = [
     Column("bookie_id"),
@@ -127,7 +126,7 @@ def rolling_restart(
         _show_plan(uri, plan, ignored)
         return
     if plan.remaining:
-        first = next((shlex.join(step.command) for step in plan.steps if step.command), command)
+        first = next((join_quoted(step.command) for step in plan.steps if step.command), command)
         confirm_change(f"restarts {count_of(len(plan.remaining), 'bookie')}, one at a time, as in: {first}")
     result = RollingRestartResult()
     cluster = resolve_context(global_options())

@@ -18,7 +18,6 @@ from bkctl.cli.render import (
     colored,
     emit,
     is_for_people,
-    print_line,
     screen_limit,
     use_color,
 )
@@ -27,6 +26,7 @@ from bkctl.cli.shared.snapshots import Refresh, poll_snapshots, take_snapshot
 from bkctl.cli.traits import Traits
 from bkctl.errors import MetadataUnreachableError
 from bkctl.runtime.advice import Command
+from bkctl.runtime.log_format import wrap_for_terminal
 from bkctl.runtime.text import format_bytes, one_line
 
 if TYPE_CHECKING:
@@ -94,7 +94,7 @@ def status(
     if snapshot.membership.value is None:
         raise MetadataUnreachableError(f"cannot list the bookies: {snapshot.membership.error}")
     if _as_screen():
-        print_line(screen(snapshot, color=_colored()).removesuffix("\n"))
+        sys.stdout.write(wrap_for_terminal(screen(snapshot, color=_colored()), sys.stdout))
     else:
         emit("ClusterStatus", [status_row(snapshot)], _COLUMNS)
     if snapshot.membership.error is not None:

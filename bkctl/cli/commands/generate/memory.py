@@ -1,7 +1,6 @@
 """Checks the memory of generated bookies against their budget."""
 
-import sys
-
+from bkctl.cli.confirm import note
 from bkctl.config.bookie import MIB, BookieSettings
 from bkctl.config.memory_budget import TOTAL_KEY, plan_memory, total_among
 from bkctl.errors import BadInputError
@@ -15,9 +14,10 @@ def container_limit_mib(memory: str) -> int:
     """Return the limit of a bookie's container. Raises BadInputError if the default settings need more."""
     size_bytes = _checked_size(BookieSettings(), memory)
     if plan_memory(BookieSettings(), MemoryLimit(size_bytes)).reserve_bytes // 2 < _COMMAND_BYTES:
-        sys.stderr.write(
+        note(
             f"warning: with --memory {memory}, a health check or stop hook can get a busy bookie killed;"
-            f" allow more, or set {TOTAL_KEY} to {_COMMAND_BYTES // MIB} MiB below the limit\n"
+            f" allow more, or set {TOTAL_KEY} to {_COMMAND_BYTES // MIB} MiB below the limit",
+            despite_quiet=True,
         )
     return size_bytes // MIB
 

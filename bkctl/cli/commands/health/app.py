@@ -140,10 +140,11 @@ def health(
     if form is Format.PROM:
         from bkctl.cli.shared.health_formats import prometheus_text
 
-        sys.stdout.write(prometheus_text(report))
+        text = prometheus_text(report)
+        sys.stdout.write(escape_lines(text) if sys.stdout.isatty() else text)
     elif is_for_people() and not (detail or has_row_options()):
         if _is_only_stopped(report):
-            sys.stdout.write(f"{report.stopped}\n")
+            sys.stdout.write(f"{one_line(str(report.stopped))}\n")
         else:
             incidents.print_incidents(report)
     else:

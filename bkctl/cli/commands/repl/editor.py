@@ -35,7 +35,7 @@ from bkctl.cli.shared.completer import PATH_KINDS, described_candidates
 from bkctl.config.contexts import Context, Selection
 from bkctl.errors import BadInputError, BkctlError
 from bkctl.formats.shell_words import LAST, IncompleteError, Token, tokens_of
-from bkctl.runtime.text import one_line
+from bkctl.runtime.text import escape_lines, one_line
 
 _SEPARATORS = ("|", ";", "&&", "||")
 # The terminal's own colours are readable on its background, whether that is dark or light.
@@ -97,7 +97,7 @@ def _greet(context: Selection) -> None:
     else:
         uri = f" ({one_line(context.metadata_uri)})" if context.name else ""
         where = f"Cluster {_name_of(context)}{uri}\nTry 'health', 'bookie list' or 'ledger list'."
-    sys.stderr.write(f"{where}\n'help' explains this shell, and Ctrl-D leaves it.\n")
+    sys.stderr.write(f"{escape_lines(where)}\n'help' explains this shell, and Ctrl-D leaves it.\n")
 
 
 def _status(session: Session, context: Context | None, background: Background) -> StyleAndTextTuples:
@@ -107,7 +107,7 @@ def _status(session: Session, context: Context | None, background: Background) -
     state, age = background.health()
     facts = (
         "read-only" if context.read_only else "",
-        f"-o {session.options.output}" if session.options.output else "",
+        f"-o {session.options.output:s}" if session.options.output else "",
         "" if session.last is None else f"{LAST} = {one_line(session.last.id)}",
         f"exit code {session.code}" if session.code else "",
     )

@@ -13,8 +13,8 @@ LINES_MAX = 10_000
 _BYTES_MAX = 4 << 20
 # A secret as the value of a setting, a variable or an option, or in a URI. A file that holds one is harmless.
 _SECRET = re.compile(
-    r"""(?:passw(?:or)?d|secret|token|credential)(?![\w.-]*file)[\w.-]*=(?!env:|prompt\b)"""
-    r"""|(?<!\S)--?(?:passw(?:or)?d|secret|token)(?!\S*file)\S*\s|://[^\s/@]+:[^\s/@]+@|authorization:""",
+    r"""(?:passw(?:or)?d|secret|token|credential)(?![\w.-]{0,200}file)[\w.-]{0,200}=(?!env:|prompt\b)"""
+    r"""|(?<!\S)--?(?:passw(?:or)?d|secret|token)(?!\S*file)\S*\s|://[^\s/@:]++:[^\s/@]++@|authorization:""",
     re.IGNORECASE,
 )
 

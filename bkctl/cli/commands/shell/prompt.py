@@ -4,6 +4,7 @@ import sys
 
 from bkctl.cli.commands.shell.text import print_lines
 from bkctl.cli.confirm import name_cluster
+from bkctl.runtime.text import one_line
 
 
 def confirm_prompt(question: str) -> bool:
@@ -11,7 +12,7 @@ def confirm_prompt(question: str) -> bool:
     if sys.stdin.isatty():
         name_cluster()
     while True:
-        sys.stdout.write(f"{question} (Y or N) ")
+        sys.stdout.write(f"{one_line(question)} (Y or N) ")
         sys.stdout.flush()
         line = sys.stdin.readline()
         answer = line.strip().lower()
