@@ -18,6 +18,7 @@ from typing import Any
 from bkctl.config.instances import KnownCluster, Pin, edit_known_clusters, known_cluster, lineage_of
 from bkctl.config.json_file import find_mistakes, intended_key, locked, read_object, write_object
 from bkctl.errors import BadInputError, BkctlError, CorruptDataError, NotFoundError
+from bkctl.formats.system_names import UNUSABLE, is_usable
 from bkctl.runtime.advice import Command
 from bkctl.runtime.user_directories import user_directory
 
@@ -153,6 +154,8 @@ def _parsed(document: dict[str, Any], path: Path) -> Contexts:
 def _parsed_context(name: str, values: Any, path: Path) -> Context:
     if not isinstance(values, dict) or "metadata_uri" not in values:
         raise _malformed(path, f"context '{name}' has no 'metadata_uri'")
+    if not all(is_usable(str(text)) for text in (name, *values.values())):
+        raise _malformed(path, f"context '{name}' {UNUSABLE}")
     # A misspelt flag protects the cluster too, because a warning would come too late for a deletion.
     read_only = any(value for key, value in values.items() if intended_key(key, _CONTEXT_KEYS) == "read_only")
     warnings = tuple(find_mistakes(values, _CONTEXT_KEYS, f"{path}, context '{name}'"))

@@ -8,6 +8,7 @@ from typing import Any
 
 from bkctl.config.file import ALIASES, ConfigValues
 from bkctl.errors import BadInputError
+from bkctl.formats.system_names import UNUSABLE, is_usable
 
 AUTO = "auto"
 COMMAND_LINE = "command line"
@@ -124,7 +125,10 @@ def _boolean(text: str) -> bool:
 
 
 def _integer(text: str) -> int:
-    return int(text, {"0x": 16, "0b": 2}.get(text.lower().lstrip("+-")[:2], 10))
+    value = int(text, {"0x": 16, "0b": 2}.get(text.lower().lstrip("+-")[:2], 10))
+    if not -(2**63) <= value < 2**63:
+        raise ValueError("expected a number that fits Java's long")
+    return value
 
 
 def _fraction(text: str) -> float:
@@ -157,6 +161,8 @@ def _type_of(each: Field[Any]) -> Any:
 
 def _parse(each: Field[Any], text: str, where: str) -> Any:
     key, low, high = each.metadata["key"], each.metadata["low"], each.metadata["high"]
+    if not is_usable(text.replace("\0", "") if each.metadata["secret"] else text):
+        raise BadInputError(f"{where}: the value of {key} {UNUSABLE}")
     if accepts_auto(each) and text.lower() == AUTO:
         return each.default
     if choices := each.metadata["choices"]:
@@ -169,7 +175,7 @@ def _parse(each: Field[Any], text: str, where: str) -> Any:
         wanted = _WANTED.get(_type_of(each), "another value") + (" or auto" if is_auto(each.default) else "")
         hint = "; put the comment on a line of its own" if COMMENT.search(text) else ""
         hint = "; remove the quotes" if text[0] in "\"'" else hint
-        raise BadInputError(f"{where}: {key} needs {wanted}, got {text!r}{hint}") from None
+        raise BadInputError(f"{where}: {key} needs {wanted}, got {text[:200]!r}{hint}") from None
     if (low is not None and value < low) or (high is not None and value > high):
         raise BadInputError(
             f"{where}: {key}={text} is outside {low if low is not None else '-∞'} to "

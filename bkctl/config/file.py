@@ -1,12 +1,14 @@
 """Reads a bookie's configuration file, and the files that it includes."""
 
 import os
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
+from functools import cached_property
 from pathlib import Path
 
 from bkctl.errors import BadInputError
 from bkctl.formats import properties
+from bkctl.formats.system_names import UNUSABLE, is_usable
 from bkctl.runtime import text as user_text
 from bkctl.runtime.files import replace_file
 from bkctl.runtime.paths import path_exists
@@ -17,7 +19,7 @@ _BYTES_MAX = 16 << 20
 _FILES_MAX = 100  # including all included files
 
 
-@dataclass(slots=True)
+@dataclass
 class ConfigValues:
     """The assignments in a configuration file and its includes.
 
@@ -49,43 +51,45 @@ class ConfigValues:
         """Return the resolved value of `key` and its origin, or ("", "") if it is not set.
 
         With `whole`, all values of the key are joined into a list. Raises BadInputError as
-        `properties.resolve`.
+        `properties.Resolver`.
         """
         if key in self.kept:
             return self.kept[key], self.place(key)
         assigned = [each for each in self.assignments.get(key, ()) if each[0]]
         if not assigned:
             return "", self.assignments.get(key, [("", "")])[0][1]
-        parts = [self.resolved(*each) for each in assigned[: None if whole else 1]]
-        return ",".join(parts), assigned[0][1]
+        return self.resolved(assigned[: None if whole else 1]), assigned[0][1]
 
-    def resolved(self, text: str, where: str) -> str:
-        """Resolve the `${…}` references in `text`, which was set at `where`. Raises BadInputError."""
-        if "${" not in text:
-            return text
-        values = {key: [value for value, _ in assigned] for key, assigned in self.assignments.items()}
-        try:
-            return properties.resolve(text, values, os.environ)
-        except BadInputError as error:
-            raise BadInputError(f"{where}: {error}") from error
+    def resolved(self, assigned: Iterable[tuple[str, str]]) -> str:
+        """Resolve the `${…}` references in (value, origin) pairs, and join them. Raises BadInputError."""
+        resolver = properties.Resolver(
+            lambda key: [value for value, _ in self.assignments.get(key, ())], os.environ
+        )
+        parts = []
+        for text, where in assigned:
+            try:
+                parts.append(resolver.resolve(text))
+            except BadInputError as error:
+                raise BadInputError(f"{where}: {error}") from error
+        return ",".join(parts)
 
     def refers_to(self, key: str) -> bool:
-        """Return whether the value of any key refers to `key`."""
-        return any("${" + key in value for assigned in self.assignments.values() for value, _ in assigned)
+        """Return whether the value of any key refers to `key`. The assignments must be complete."""
+        return key in self._referenced_keys
+
+    @cached_property
+    def _referenced_keys(self) -> set[str]:
+        values = (value for assigned in self.assignments.values() for value, _ in assigned)
+        return {key for value in values for key in properties.referenced_keys(value)}
 
 
 def read(path: Path) -> ConfigValues:
     """Read a file and its includes. Raises BadInputError if one is unreadable or they exceed the limits."""
     found = ConfigValues()
-    files = 0
+    files = 1
 
     def read_one(file: Path, where: str, depth: int = 0) -> Iterator[tuple[str, str, str]]:
         nonlocal files
-        files += 1
-        if files > _FILES_MAX:
-            raise BadInputError(
-                f"{where}: more than {_FILES_MAX} files are included; do they include each other?"
-            )
         found.depths.setdefault(str(file), depth)
         for key, value, line in _parsed(file, where):
             here = f"{file}:{line}"
@@ -95,8 +99,13 @@ def read(path: Path) -> ConfigValues:
                 yield key, value, here
                 continue
             yield key.lower(), value, here
-            included = file.parent / found.resolved(value, here)
-            if key.lower() == "include" or path_exists(included):
+            files += 1
+            if files > _FILES_MAX:
+                raise BadInputError(
+                    f"{here}: more than {_FILES_MAX} files are included; do they include each other?"
+                )
+            included = file.parent / found.resolved([(value, here)])
+            if key.lower() == "include" or _may_exist(included):
                 yield from read_one(included, here, depth + 1)
 
     for key, value, where in read_one(path, "configuration"):
@@ -104,8 +113,17 @@ def read(path: Path) -> ConfigValues:
     return found
 
 
+def _may_exist(file: Path) -> bool:
+    try:
+        return path_exists(file)
+    except OSError:  # reading the file reports the reason
+        return True
+
+
 def read_data(file: Path, where: str = "configuration") -> bytes:
     """Return the bytes of one text file. Raises BadInputError if it is unreadable or too large."""
+    if not is_usable(str(file)):
+        raise BadInputError(f"{where}: the path {str(file)[:200]!r} {UNUSABLE}")
     try:
         with open(file, "rb") as opened:
             data = opened.read(_BYTES_MAX + 1)

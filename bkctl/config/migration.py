@@ -61,7 +61,7 @@ def split(text: str) -> list[str]:
 def _read_cookie(directory: str) -> Cookie | None:
     try:
         return cookie_format.decode(Path(directory, "current", "VERSION").read_bytes())
-    except OSError, CorruptDataError:
+    except OSError, ValueError, CorruptDataError:  # ValueError: the path has a NUL
         return None
 
 

@@ -24,7 +24,7 @@ from bkctl.formats.long_names import natural_sort_key
 
 OPERATORS = "!=|<=|>=|==|=|<|>|~"
 UNKNOWN = "?"  # displays a missing amount that must not be mistaken for zero
-_CONDITION = re.compile(rf"\s*([^<>=!~]+?)\s*({OPERATORS})\s*(.*?)\s*", re.DOTALL)
+_CONDITION = re.compile(rf"([^<>=!~]++)({OPERATORS})(.*)", re.DOTALL)
 _ORDERS: dict[str, Callable[[Any, Any], bool]] = {
     "<": operator.lt,
     "<=": operator.le,
@@ -86,8 +86,10 @@ def parse_condition[R](expression: str, fields: Sequence[Field[R]], now_ms: int)
     """Return a test for rows. Raises BadInputError, and so does the test if the column declares no type."""
     match = _CONDITION.fullmatch(expression)
     if match is None:
-        raise BadInputError(f"invalid filter '{expression}'; use COLUMN=value, !=, <, >, <=, >= or ~")
-    return _Condition(expression, find_field(match[1], fields), match[2], match[3], now_ms).holds
+        raise BadInputError(f"invalid filter '{expression[:200]}'; use COLUMN=value, !=, <, >, <=, >= or ~")
+    return _Condition(
+        expression, find_field(match[1].strip(), fields), match[2], match[3].strip(), now_ms
+    ).holds
 
 
 class _Condition[R]:

@@ -4,15 +4,21 @@
     word           a case-insensitive regular expression that must match at least one value
     !word          a regular expression that must match no value
 
-A leading `! ` inverts the whole filter.
+A leading `! ` inverts the whole filter. A regular expression must be simple, because one such as `(.*)*x`
+would block the screen for hours.
 """
 
 import re
+import warnings
 from collections.abc import Callable, Iterator, Sequence
 
+from bkctl.errors import BadInputError
 from bkctl.filters.conditions import OPERATORS, Field, column_of, normal_name, parse_condition
 
 _VALUE = r'"[^"]*"|[0-9.]+ (?:[KMGTP]i)?B(?:/s)?(?!\S)|\S*'  # a size is displayed with a space
+_ESCAPED_OR_CLASS = re.compile(r"\\.|\[(?:\\.|[^][\\])*+\]")
+_CHOICE = re.compile(r"\(\??|[*+?{][?+]?")
+_CHOICES_MAX = 4
 
 
 def parse_filter[R](text: str, fields: Sequence[Field[R]], now_ms: int) -> Callable[[R], bool]:
@@ -68,6 +74,14 @@ def _word_test[R](word: str, fields: Sequence[Field[R]]) -> Callable[[R], bool]:
 
 def _pattern(word: str) -> "re.Pattern[str]":
     try:
-        return re.compile(word, re.IGNORECASE)
-    except re.error:
+        with warnings.catch_warnings(action="ignore"):  # about a future meaning of `[[`, for example
+            pattern = re.compile(word, re.IGNORECASE)
+    except re.error, OverflowError, RecursionError, ValueError:
         return re.compile(re.escape(word), re.IGNORECASE)
+    operators = _ESCAPED_OR_CLASS.sub(".", word)
+    if re.search(r"\)[*+{]", operators) or len(_CHOICE.findall(operators)) > _CHOICES_MAX:
+        raise BadInputError(
+            f"the pattern '{word[:100]}' could take too long; repeat no group, and use at most"
+            f" {_CHOICES_MAX} groups and repetitions in a word"
+        )
+    return pattern

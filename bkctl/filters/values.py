@@ -54,7 +54,7 @@ def parse_amount(text: str, value_type: ValueType) -> float:
     """Parse a value of one of the numeric types, in the unit of its column. Raises BadInputError."""
     word = text.replace(",", "") if _GROUPED.fullmatch(text) else text
     word = re.sub(r"/[sd]$", "", word.removeprefix("+"))
-    if word.startswith("-") and word[1:2] != "-":
+    if word.startswith("-") and word[1:2] not in ("-", "+"):
         return -parse_amount(word[1:], value_type)
     if value_type is ValueType.RATIO:
         return _parse_ratio(word)

@@ -7,7 +7,7 @@ import re
 from collections.abc import Iterable
 
 _DIGITS = re.compile("([0-9]{1,18})")
-_HOST = re.compile(r"[^./:]*[A-Za-z][^./:]*(?=\.)")  # the first label of a name that has a domain
+_HOST = re.compile(r"[^./:A-Za-z]*+[A-Za-z][^./:]*+(?=\.)")  # the first label of a name that has a domain
 _WORD = re.compile(r"[^0-9A-Za-z]+(?=[0-9A-Za-z])")
 _ELLIPSIS = "…"
 

@@ -14,10 +14,11 @@ text, and `env` is the only supported lookup prefix.
 """
 
 import re
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import NamedTuple
 
 from bkctl.errors import BadInputError
+from bkctl.formats.system_names import is_usable
 
 INCLUDES = ("include", "includeoptional")  # case-insensitive
 
@@ -29,6 +30,7 @@ _ESCAPE = re.compile(r"\\(u.{0,4}|.)", re.DOTALL)
 _ESCAPES = {"t": "\t", "n": "\n", "r": "\r", "f": "\f", "b": "\b"} | {each: each for each in "\\\"':=,"}
 _REFERENCE = re.compile(r"(\$?)\$\{([^{}]*)\}")
 _REFERENCES_MAX = 1000  # per value, because nested references can expand without limit
+_SCANNED_CHARS_MAX = 4 << 20  # for all values of a `Resolver`
 
 
 class Property(NamedTuple):
@@ -51,12 +53,14 @@ def _parsed(text: str) -> Iterator[tuple[Property, int]]:
         line, last = raw.strip(), number
         if _is_blank_or_comment(line):
             continue
+        parts = []
         while (len(line) - len(line.rstrip("\\"))) % 2:  # an odd run of backslashes continues the line
+            parts.append(line[:-1])
             last, more = next(
                 (each for each in lines if not _is_blank_or_comment(each[1].strip())), (last, "")
             )
-            line = line[:-1] + more.strip()
-        match = _PROPERTY.fullmatch(line)
+            line = more.strip()
+        match = _PROPERTY.fullmatch("".join(parts) + line)
         assert match is not None  # every part may be empty
         key = _unescape(match[1], number, keep_unknown=False)
         yield Property(key, _unescape(match[2], number, keep_unknown=True).strip(), number), last
@@ -101,47 +105,61 @@ def _unescape(text: str, line: int, *, keep_unknown: bool) -> str:
     def one(match: re.Match[str]) -> str:
         escape = match[1]
         if escape[0] == "u":
-            try:
-                return chr(int(escape[1:].rjust(4, "?"), 16))
-            except ValueError:
-                raise BadInputError(f"line {line}: malformed \\u escape in {text!r}") from None
+            if not re.fullmatch("u[0-9A-Fa-f]{4}", escape):
+                raise BadInputError(f"line {line}: malformed \\u escape in {text[:200]!r}")
+            return chr(int(escape[1:], 16))
         return _ESCAPES.get(escape, match[0] if keep_unknown else escape)
 
-    return _ESCAPE.sub(one, text)
+    if _BACKSLASH not in text:
+        return text
+    # Java writes a character beyond U+FFFF as two escapes.
+    return _ESCAPE.sub(one, text).encode("utf-16", "surrogatepass").decode("utf-16", "surrogatepass")
 
 
-def resolve(value: str, values: Mapping[str, Sequence[str]], environment: Mapping[str, str]) -> str:
-    """Return `value` with its references expanded. `values` holds all values of each key.
-
-    Raises:
-        BadInputError: A reference is undefined or circular.
-    """
-    left = _REFERENCES_MAX
-    while (match := _REFERENCE.search(value)) is not None:
-        left -= 1
-        if left == 0:
-            raise BadInputError(f"the references in {value[:80]!r} are circular")
-        whole = match.span() == (0, len(value))
-        new = _referenced(match, values, environment)
-        value = value[: match.start()] + (new if whole else new.partition(",")[0]) + value[match.end() :]
-    if "${" in value:
-        raise BadInputError(f"{value[:80]!r} holds a reference that is not closed")
-    return value
+def referenced_keys(value: str) -> list[str]:
+    """Return the keys to which a value refers."""
+    return re.findall(r"\$\{([^${}:]*)", value)
 
 
-def _referenced(
-    match: re.Match[str], values: Mapping[str, Sequence[str]], environment: Mapping[str, str]
-) -> str:
-    name, default_follows, default = match[2].partition(":-")
-    kind, colon, variable = name.partition(":")
-    if match[1]:
-        raise BadInputError(f"{match[0]!r} cannot be escaped")
-    if not colon and name in values:
-        return ",".join(values[name])
-    if kind == "env" and colon and variable in environment:
-        return environment[variable]
-    if default_follows:
-        return default
-    if colon and kind != "env":
-        raise BadInputError(f"{match[0]!r} is not supported: write the value itself, or use ${{env:NAME}}")
-    raise BadInputError(f"{match[0]!r} names no {'variable' if colon else 'key'} that is set")
+class Resolver:
+    """Expands the references in the values of one key. `values_of` returns all values of another key."""
+
+    def __init__(self, values_of: Callable[[str], Sequence[str]], environment: Mapping[str, str]) -> None:
+        self._values_of, self._environment = values_of, environment
+        self._scanned_chars = 0
+
+    def resolve(self, value: str) -> str:
+        """Return `value` with its references expanded.
+
+        Raises:
+            BadInputError: A reference is undefined or circular, or the references expand to megabytes.
+        """
+        left = _REFERENCES_MAX
+        while (match := _REFERENCE.search(value)) is not None:
+            new = self._referenced(match)
+            left -= 1
+            self._scanned_chars += len(value) + len(new)
+            if left == 0 or self._scanned_chars > _SCANNED_CHARS_MAX:
+                raise BadInputError(f"the references in {value[:80]!r} are circular or expand too far")
+            whole = match.span() == (0, len(value))
+            value = value[: match.start()] + (new if whole else new.partition(",")[0]) + value[match.end() :]
+        if "${" in value:
+            raise BadInputError(f"{value[:80]!r} holds a reference that is not closed")
+        return value
+
+    def _referenced(self, match: re.Match[str]) -> str:
+        name, default_follows, default = match[2].partition(":-")
+        kind, colon, variable = name.partition(":")
+        if match[1]:
+            raise BadInputError(f"{match[0]!r} cannot be escaped")
+        if not colon and (values := self._values_of(name)):
+            return ",".join(values)
+        if kind == "env" and colon and is_usable(variable) and variable in self._environment:
+            return self._environment[variable]
+        if default_follows:
+            return default
+        if colon and kind != "env":
+            raise BadInputError(
+                f"{match[0]!r} is not supported: write the value itself, or use ${{env:NAME}}"
+            )
+        raise BadInputError(f"{match[0]!r} names no {'variable' if colon else 'key'} that is set")

@@ -19,6 +19,7 @@ from urllib.parse import parse_qsl
 
 from bkctl.errors import BadInputError
 from bkctl.formats.ledger_path import ManagerType
+from bkctl.formats.system_names import UNUSABLE, is_usable
 
 DEFAULT_ROOT = "/ledgers"
 
@@ -38,11 +39,11 @@ _PULSARS_OPTIONS = frozenset(
         "batchingMaxSizeKb", "configFilePath", "fsyncEnable", "numSerDesThreads", "sessionTimeoutMillis",
     )
 )  # fmt: skip
-_SCHEME = re.compile(r"([A-Za-z][A-Za-z0-9.+-]*)://([^/?#]*)([^?#]*)(?:\?(.*))?")
+_SCHEME = re.compile(r"([A-Za-z][A-Za-z0-9.+-]*)://([^/?#]*+)([^?#]*+)(?:\?(.*))?")
 _ADDRESS = re.compile(r"[A-Za-z0-9._-]+:[0-9]+")
 _SERVER = re.compile(r"[A-Za-z0-9._\-\[\]:]+")
-_NEXT_URI = re.compile(r"\s*,\s*(?=zk(?:\+[a-z]+)?://)", re.IGNORECASE)
-_SERVER_BEHIND = re.compile(r",\s*[^/,]+:[0-9]+\Z")
+_NEXT_URI = re.compile(r",\s*(?=zk(?:\+[a-z]+)?://)", re.IGNORECASE)
+_SERVER_BEHIND = re.compile(r",[^/,]+:[0-9]+\Z")
 
 
 class Driver(enum.Enum):
@@ -91,6 +92,8 @@ class ServiceUri:
 def parse(text: str) -> ServiceUri:
     """Parse a URI. Raises BadInputError with a message that lists the accepted forms."""
     text = text.strip()  # files that hold a URI for a variable end with a newline
+    if not is_usable(text) or "%00" in text.partition("?")[2]:
+        raise BadInputError(f"metadata URI {text!r} {UNUSABLE}")
     if text.startswith((_PULSAR_SCHEME, "oxia:")):
         return _parse_pulsar(text)
     match = _SCHEME.fullmatch(_one_uri(text))
@@ -169,7 +172,7 @@ def from_zk_servers(zk_servers: str, root: str = DEFAULT_ROOT, manager_name: str
 
 def _one_uri(text: str) -> str:
     """Merge a list of single-server URIs. Raises BadInputError if they refer to different clusters."""
-    first, *others = _NEXT_URI.split(text)
+    first, *others = map(str.rstrip, _NEXT_URI.split(text))
     scheme, _, rest = first.partition("://")
     server, slash, root = rest.partition("/")
     servers = [server]

@@ -27,7 +27,7 @@ _PIECE = re.compile(r"""'([^']*)'|"((?:[^"\\]|\\.)*+)"|\\(.)|(\$_|[\w/.-]+|[^'"\
 _IN_DOUBLE_QUOTES = re.compile(r'\\(["\\$`\n])|(\$_|.)', re.DOTALL)
 _HOME = re.compile(r"~[\w.-]*(?=/|\Z)")
 _EXPANSION = re.compile(r"`|\$(?:[^\W_]\w*|_\w+|[{(\[?$!#@*'-])")
-_PATTERN = re.compile(r"[*?()]|\{[^{},]*(?:,|\.\.)[^{}]*+\}")
+_PATTERN = re.compile(r"[*?()]|\{(?>[^{},]*?(?:,|\.\.))[^{}]*+\}")
 _QUOTED = "'"  # stands for quoted text where a word is searched for syntax
 
 

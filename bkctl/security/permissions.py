@@ -23,6 +23,7 @@ from pathlib import Path
 
 from bkctl.errors import BadInputError, UnauthorizedAccessError
 from bkctl.runtime import text as user_text
+from bkctl.runtime.advice import quote
 from bkctl.runtime.text import count_of
 from bkctl.security.reloading_file import ReloadingFile
 
@@ -138,7 +139,11 @@ def _line(name: str, words: str) -> Rule:
     permissions = NO_PERMISSIONS
     for word in _split(words):
         permissions |= _WORDS[word]
-    pattern = ".*".join(re.escape(part) for part in (role[1] if role else name).split("*"))
+    first, *others = map(re.escape, (role[1] if role else name).split("*"))
+    # The earliest occurrence of an inner part is always right, so the match need not backtrack into it.
+    pattern = (
+        first + "".join(f"(?>.*?{part})" for part in others[:-1]) + (f".*{others[-1]}" if others else "")
+    )
     return Rule(re.compile(pattern, re.DOTALL), role is not None, permissions)
 
 
@@ -164,11 +169,8 @@ def read(path: Path) -> tuple[Rule, ...]:
     try:
         with path.open("rb") as file:
             if os.fstat(file.fileno()).st_mode & stat.S_IWOTH:
-                log.warning(
-                    "%s: the file is world-writable, so any local user can grant permissions; run: chmod "
-                    "o-w %s",
-                    path,
-                    path,
+                raise BadInputError(
+                    f"every user may grant permissions in {path}; run: chmod o-w {quote(path)}"
                 )
             data = file.read(_BYTES_MAX + 1)
         if len(data) > _BYTES_MAX:

@@ -118,16 +118,12 @@ def test_a_changed_file_gets_in_force_and_a_wrong_one_does_not(
     assert rights.of(alice) == Permission.READ | Permission.WRITE
 
 
-def test_the_log_warns_of_a_world_writable_file(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+def test_a_world_writable_file_is_rejected(tmp_path: Path) -> None:
     path = tmp_path / "rights"
     path.write_text("alice: read")
-    path.chmod(0o644)
-    rights = PermissionsFile(path)
-    assert not caplog.messages
     path.chmod(0o666)
-    assert not rights.refresh()
-    [warning] = caplog.messages
-    assert warning.endswith(f"run: chmod o-w {path}")
+    with pytest.raises(BadInputError, match=f"run: chmod o-w {path}"):
+        PermissionsFile(path)
 
 
 async def test_a_mistake_does_not_restore_old_permissions(
