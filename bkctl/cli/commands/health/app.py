@@ -30,7 +30,7 @@ from bkctl.errors import (
     MetadataUnreachableError,
 )
 from bkctl.runtime.advice import readdress
-from bkctl.runtime.text import first_of, one_line
+from bkctl.runtime.text import escape_lines, first_of, one_line
 from bkctl.runtime.timestamps import iso_time, now_ms
 
 if TYPE_CHECKING:
