@@ -90,10 +90,10 @@ class ClientSettings(AccessSettings):
     """How long closing a ledger waits for the replicas beyond the ack quorum, unless the link delays them."""
     copies_linger_ms: int = 3_000
     """How long closing the client may spend sending missing replicas to bookies."""
-    explicit_lac_interval_ms: int = 0
-    """How often an idle writer sends its last add confirmed to the bookies (explicitLacInterval).
+    explicit_lac_interval_ms: int = 1_000
+    """The time within which an idle writer sends its last add confirmed to the bookies (explicitLacInterval).
 
-    0 disables explicit LAC updates.
+    0 disables explicit LAC updates, so that readers cannot tell an idle writer from a dead one.
     """
     quarantine_ms: int = 60_000
     """How long a bookie that failed is used only as a last resort."""

@@ -167,6 +167,8 @@ class LedgerWriter:
         self._channels = LedgerChannels(pool, ledger_id, self, self._appends)
         self._flow_control = FlowControl(self._appends, self._adds, self._channels, settings)
         self._closed: asyncio.Future[BkctlError | None] = self._loop.create_future()
+        lac_interval_ms = settings.explicit_lac_interval_ms
+        self._explicit_lac = ExplicitLac(self._adds, digester, pool, self._actions, lac_interval_ms)
         self._monitor = BookieMonitor(
             self._adds,
             BookieRetry(self._adds, chooser, self._channels, settings.lagging_bytes_max),
@@ -186,12 +188,11 @@ class LedgerWriter:
             perform=self._perform,
             lost=self.channel_lost,
             start_backfill=self._start_backfill,
+            resumed=self._explicit_lac.schedule,
         )
         self._quorum_monitor = QuorumMonitor(
             self._adds, self._actions, settings.add_quorum_timeout_ms, self._perform
         )
-        lac_interval_ms = settings.explicit_lac_interval_ms
-        self._explicit_lac = ExplicitLac(self._adds, digester, pool, self._actions, lac_interval_ms)
         self._published = -1  # the highest explicit LAC that an ack quorum has stored
         self._is_sealed = False  # whether `close` accepts no more adds
         self._ending = Ending(

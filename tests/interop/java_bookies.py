@@ -32,6 +32,7 @@ class JavaCluster:
     @contextlib.asynccontextmanager
     async def client(self, **settings: Any) -> AsyncIterator[BookKeeper]:
         """Yield a bkctl client of this cluster. `settings` are fields of ClientSettings."""
+        settings.setdefault("explicit_lac_interval_ms", 0)  # a test decides when its entries are confirmed
         async with await BookKeeper.connect(self.uri, **settings) as client:
             yield client
 

@@ -209,9 +209,7 @@ class BkctlSide:
             async with await self.client.open_ledger_no_recovery(ledger_id) as reader:
                 assert reader.closed
                 assert reader.metadata.digest_type is DigestType[kind]
-                entries = [
-                    (e.entry_id, bytes(e.payload)) async for e in reader.entries(0, reader.last_add_confirmed)
-                ]
+                entries = [(e.entry_id, bytes(e.payload)) async for e in reader.entries()]
                 assert len(entries) == reader.last_add_confirmed + 1
                 return Seen(reader.last_add_confirmed, reader.length, digest(entries))
 

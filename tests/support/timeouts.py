@@ -12,8 +12,11 @@ from bkctl.client import BlockingBookKeeper, BookKeeper
 LONG_MS = 120_000
 CLIENT_TIMEOUTS = {f"{kind}_timeout_ms": LONG_MS for kind in ("session", "connect", "add", "read")}
 
-connect_client = partial(BookKeeper.connect, **CLIENT_TIMEOUTS)
-blocking_client = partial(BlockingBookKeeper, **CLIENT_TIMEOUTS)
+# Otherwise the machine's load would decide whether a reader sees the last entry of an idle writer.
+_SETTINGS = {**CLIENT_TIMEOUTS, "explicit_lac_interval_ms": 0}
+
+connect_client = partial(BookKeeper.connect, **_SETTINGS)
+blocking_client = partial(BlockingBookKeeper, **_SETTINGS)
 
 
 def bookie_timeouts(uri: str) -> list[str]:

@@ -24,7 +24,10 @@ log = logging.getLogger(__name__)
 
 
 class ExplicitLac:
-    """Sends an explicit LAC every `interval_ms` if the LAC has advanced. An interval of 0 disables this."""
+    """Sends an explicit LAC within `interval_ms` after the last add. An interval of 0 disables this.
+
+    A busy writer sends none, and an idle one has no timer once the bookies have its LAC.
+    """
 
     def __init__(
         self, adds: LedgerAdds, digester: Digester, pool: BookiePool, actions: ActionRunner, interval_ms: int
@@ -33,24 +36,35 @@ class ExplicitLac:
         self._digester = digester
         self._pool = pool
         self._actions = actions
-        self._interval_s = interval_ms / 1000
+        self._check_s = interval_ms / 1000 / 2  # it takes two checks to see that no add has followed
         self._timer: asyncio.TimerHandle | None = None
-        self._schedule()
+        self._last_pushed = adds.last_add_pushed  # at the last check
 
-    def _schedule(self) -> None:
-        if self._interval_s:
-            self._timer = self._actions.call_later(self._interval_s, self._send_and_schedule)
+    def schedule(self) -> None:
+        """Schedule the next check unless one is already scheduled. Call this when adds resume."""
+        if self._check_s and self._timer is None:
+            self._timer = self._actions.call_later(self._check_s, self._check)
 
     def stop(self) -> None:
         """Cancel the periodic updates."""
+        self._check_s = 0
         if self._timer is not None:
             self._timer.cancel()
 
+    def _check(self) -> None:
+        self._timer = None
+        if self._adds.last_add_pushed == self._last_pushed:
+            self._send_and_schedule()
+        else:
+            self._last_pushed = self._adds.last_add_pushed
+            self.schedule()
+
     def _send_and_schedule(self) -> None:
-        lac = self._adds.explicit_lac_due()
-        if lac is not None:
-            self._send(lac, RoundRobinSchedule.of(self._adds.metadata).write_set(lac))
-        self._schedule()
+        adds = self._adds
+        if (lac := adds.explicit_lac_due()) is not None:
+            self._send(lac, RoundRobinSchedule.of(adds.metadata).write_set(lac))
+        if adds.watched or adds.lac_sent < adds.last_add_pushed:  # while `watched`, adds do not schedule
+            self.schedule()
 
     def send_to_polled_bookie(self) -> None:
         """Send the LAC only to the bookie that readers long-poll, unless an add has already carried it.

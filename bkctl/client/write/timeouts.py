@@ -148,7 +148,7 @@ class BookieMonitor:
     therefore cost nothing, and a client can keep thousands open.
 
     `perform` runs a state machine step, as for ActionRunner. `lost` is called for a bookie that timed out,
-    and `start_backfill` starts sending missing replicas.
+    `start_backfill` starts sending missing replicas, and `resumed` is called for the first add after a check.
     """
 
     def __init__(
@@ -164,6 +164,7 @@ class BookieMonitor:
         perform: Callable[..., None],
         lost: Callable[[BookieId, BookKeeperError], None],
         start_backfill: Callable[[], None],
+        resumed: Callable[[], None],
     ) -> None:
         self.timeouts = AddTimeouts(timeout_ms, adds.behind, channels)
         self.stalls = StallMonitor(adds, channels, timeout_ms, perform)
@@ -176,6 +177,7 @@ class BookieMonitor:
         self._perform = perform
         self._lost = lost
         self._start_backfill = start_backfill
+        self._resumed = resumed
         self._loop = asyncio.get_running_loop()
         self._scheduled = self._stopped = False
 
@@ -184,6 +186,7 @@ class BookieMonitor:
         if not self._adds.watched:
             self._adds.watched = True
             self._slow.adding()
+            self._resumed()
             self._schedule()
 
     def _schedule(self) -> None:

@@ -354,6 +354,7 @@ class FakeCluster:
 
     @asynccontextmanager
     async def client(self, **settings: Any) -> AsyncIterator[BookKeeper]:
+        settings.setdefault("explicit_lac_interval_ms", 0)  # a test decides when its entries are confirmed
         metadata = await self._metadata()
         for bookie_id in self.bookies:
             path = f"{metadata.root}/available/{bookie_id}"
