@@ -52,10 +52,7 @@ async def query_bookies(
 ) -> dict[BookieId, BookieStatus]:
     """Query each bookie for its LAC and its last entry. Raises MetadataStoreError."""
 
-    async def ask(bookie_id: BookieId) -> BookieStatus:
-        answer, lac, last, error = await query_lac(client, ledger_id, bookie_id, digester)
-        return BookieStatus(bookie_id, "", answer, lac, last, error=error)
-
+    ask = partial(query_lac, client, ledger_id, digester=digester)
     sets, found = await together(
         shared_read(client, "registrations", client.metadata.registration.sets),
         map_concurrently(ask, dict.fromkeys(bookie_ids), BOOKIES_AT_ONCE),
@@ -65,26 +62,23 @@ async def query_bookies(
 
 async def query_lac(
     client: BookKeeper, ledger_id: LedgerId, bookie_id: BookieId, digester: Digester
-) -> tuple[LacResponse, int | None, int | None, str | None]:
-    """Return the kind of one bookie's response, its LAC, its last entry id, and its error."""
+) -> BookieStatus:
+    """Return one bookie's response, without its registration."""
+    status = partial(BookieStatus, bookie_id, "")
     try:
         packet, last_entry = await client.pool.channel(bookie_id).read_lac(ledger_id)
-        lacs, last = [INVALID_ENTRY_ID], None
-        if packet:
-            lacs.append(digester.open_lac(packet, ledger_id))  # type: ignore[arg-type]
-        if last_entry:
-            header = digester.open_last_entry(last_entry, ledger_id)
-            last = header.entry_id
-            lacs.append(header.lac)  # type: ignore[arg-type]
-        return LacResponse.ENTRIES, max(lacs), last, None
+        explicit = digester.open_lac(packet, ledger_id) if packet else None
+        last = digester.open_last_entry(last_entry, ledger_id) if last_entry else None
     except NEGATIVE:
-        return LacResponse.NOTHING, INVALID_ENTRY_ID, INVALID_ENTRY_ID, None
+        return status(LacResponse.NOTHING, INVALID_ENTRY_ID, INVALID_ENTRY_ID)
     except DataUnknownError as error:
-        return LacResponse.LIMBO, None, None, str(error)
+        return status(LacResponse.LIMBO, error=str(error))
     except NO_RESPONSE as error:
-        return LacResponse.SILENT, None, None, str(error)
+        return status(LacResponse.SILENT, error=str(error))
     except BookKeeperError as error:
-        return LacResponse.ERROR, None, None, str(error)
+        return status(LacResponse.ERROR, error=str(error))
+    lac = max(INVALID_ENTRY_ID if explicit is None else explicit, last.lac if last else INVALID_ENTRY_ID)
+    return status(LacResponse.ENTRIES, lac, last.entry_id if last else None, explicit_lac=explicit)
 
 
 async def with_admin_states(

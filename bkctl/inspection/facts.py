@@ -45,6 +45,7 @@ class BookieStatus:
     error: str | None = None
     recovery_adds: RecoveryAdds | None = None
     directory: str | None = None
+    explicit_lac: int | None = None
 
     @property
     def reason(self) -> str:

@@ -1,6 +1,7 @@
 """`bkctl ledger lac`: shows the last add confirmed on each bookie of a ledger."""
 
-from typing import TYPE_CHECKING, Any
+from functools import partial
+from typing import TYPE_CHECKING
 
 import typer
 
@@ -10,12 +11,10 @@ from bkctl.cli.event_loop import run
 from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.render import Column, Row, emit
 from bkctl.cli.traits import Traits
-from bkctl.errors import BkctlError, NoSuchLedgerError
-from bkctl.types import BookieId, LedgerId
+from bkctl.types import LedgerId
 
 if TYPE_CHECKING:
-    from bkctl.client.bookkeeper import BookKeeper
-    from bkctl.formats.entry import Digester
+    from bkctl.inspection.facts import BookieStatus
 
 
 @Traits(calls_bookies=True)
@@ -37,28 +36,23 @@ def lac(ledger: LedgerArgument, password_file: PasswordFile = None) -> None:
 async def _lac(uri: str, ledger_id: LedgerId, password: bytes | None) -> list[Row]:
     from bkctl.client.bookkeeper import BookKeeper
     from bkctl.formats.entry import Digester
+    from bkctl.inspection.bookie_status import query_lac
+    from bkctl.runtime.tasks import map_concurrently
 
     async with await BookKeeper.connect(uri) as client:
         metadata = (await client.metadata.ledgers.read(ledger_id)).value
-        digester = Digester.of(metadata, password)
-        return [await _lac_row(client, ledger_id, b, digester) for b in metadata.last_segment.ensemble]
+        ask = partial(query_lac, client, ledger_id, digester=Digester.of(metadata, password))
+        ensemble = metadata.last_segment.ensemble
+        return [_row(status) for status in await map_concurrently(ask, ensemble, len(ensemble))]
 
 
-async def _lac_row(
-    client: "BookKeeper", ledger_id: LedgerId, bookie_id: BookieId, digester: "Digester"
-) -> Row:
-    """Query one bookie. `lac` is the higher of the explicit LAC and the LAC in the last entry."""
-    row: dict[str, Any] = {"bookie_id": bookie_id, "state": "ok", "lac": None}
-    row |= {"explicit_lac": None, "last_entry_id": None, "error": None}
-    try:
-        packet, last_entry = await client.pool.channel(bookie_id).read_lac(ledger_id)
-        if packet:
-            row["explicit_lac"] = row["lac"] = digester.open_lac(packet, ledger_id)
-        if last_entry:
-            header = digester.open_last_entry(last_entry, ledger_id)
-            row |= {"last_entry_id": header.entry_id, "lac": max(header.lac, row["explicit_lac"] or -1)}
-    except NoSuchLedgerError:
-        row["state"] = "no entries"
-    except BkctlError as error:
-        row |= {"state": "error", "error": str(error)}
-    return row
+def _row(status: "BookieStatus") -> Row:
+    has_entries = status.response == "entries"
+    return {
+        "bookie_id": status.bookie_id,
+        "state": "ok" if has_entries else "no entries" if status.decides else "error",
+        "lac": status.lac if has_entries else None,
+        "explicit_lac": status.explicit_lac,
+        "last_entry_id": status.last_entry_id if has_entries else None,
+        "error": status.error,
+    }
