@@ -13,12 +13,6 @@ from bkctl.quorum.schedule import RoundRobinSchedule
 from bkctl.types import BookieId, BookieIndex, EntryId, LedgerId
 
 
-async def last_confirmed(client: BookKeeper, ledger_id: int) -> int:
-    """Return the ledger's last add confirmed, or -1 if it has none. Raises BkctlError."""
-    async with await _open_reader(client, ledger_id) as reader:
-        return reader.last_add_confirmed
-
-
 async def last_stored(client: BookKeeper, ledger_id: int) -> int:
     """Return the last stored entry, whether or not it is confirmed, or -1 if there is none.
 

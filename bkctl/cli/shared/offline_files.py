@@ -15,10 +15,14 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from bkctl.cli.arguments import parse_ledger_id, parse_ledger_range, read_password
+from bkctl.cli.confirm import note
+from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.render import Column, Row
 from bkctl.cli.shared.bookie_options import LocalBookie, warn_directory_users
 from bkctl.errors import BadInputError, CorruptDataError, NotFoundError
+from bkctl.runtime.advice import Command
 from bkctl.runtime.paths import names_file, path_exists
+from bkctl.runtime.text import count_of
 
 if TYPE_CHECKING:
     from bkctl.offline.corruption import Corruption
@@ -221,6 +225,16 @@ def verify_files(
         if row["state"] not in ("ok", "empty", "torn tail"):
             failures.append(row)
         yield row
+
+
+def exit_if_unchecked(entries: int) -> None:
+    """Exit with 9 if the digests of some entries could not be checked."""
+    if entries:
+        note(
+            f"{count_of(entries, 'entry')} not checked: no known digest matches; for MAC digests, add "
+            f"--password-file; '{Command('ledger verify')}' compares the replicas of any ledger"
+        )
+        raise typer.Exit(ExitCode.PARTIAL)
 
 
 def raise_corruption(failures: Sequence[Row], count: int) -> None:

@@ -265,6 +265,22 @@ def test_checks_heed_the_timeout(bkctl: Bkctl, unchanged: Path) -> None:
         assert bkctl(*command, directory, "--timeout", "0.000001").code == 124
 
 
+def test_entries_whose_digest_is_unknown_do_not_pass_as_checked(bkctl: Bkctl, tmp_path: Path) -> None:
+    entries = entries_of(5, 2, DigestType.MAC)
+    (tmp_path / "password").write_bytes(PASSWORD)
+    files = {
+        "entrylog": ("1.log", log_bytes(entries)),
+        "journal": ("1.txn", journal_bytes([framed(entries)])),
+    }
+    for noun, (name, data) in files.items():
+        (tmp_path / name).write_bytes(data)
+        result = bkctl(noun, "verify", str(tmp_path / name))
+        assert (result.code, "2 entries not checked" in result.err) == (9, True)
+        assert (
+            bkctl(noun, "verify", str(tmp_path / name), "--password-file", f"{tmp_path}/password").code == 0
+        )
+
+
 def test_verify_all_logs(bkctl: Bkctl, unchanged: Path) -> None:
     rows = items(bkctl, "entrylog", "verify", "--all", "-l", f"{unchanged}/l")
     assert [(row["state"], row["entries"], row["digests_good"]) for row in rows] == [("ok", 6, 6)] * 2

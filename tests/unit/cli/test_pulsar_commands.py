@@ -146,13 +146,13 @@ def test_show_has_every_ledger_of_a_topic(bkctl: Bkctl, cluster: ScriptedCluster
     assert rows[0]["broker"] == "pulsar://b:6650"
     keys = ("kind", "name", "ledger_id", "state", "entries", "position", "lag", "held_ledgers")
     assert [tuple(row[key] for key in keys) for row in rows] == [
-        ("topic", ORDERS, None, None, 34, None, None, None),
+        ("topic", ORDERS, None, None, 35, None, None, None),
         ("ledger", None, 10, "CLOSED", 10, None, None, None),
         ("ledger", None, 11, "CLOSED", 20, None, None, None),
-        ("ledger", None, 12, "OPEN", 4, None, None, None),
-        ("cursor", "__compaction", 14, "OPEN", None, "12:3", 0, 0),
+        ("ledger", None, 12, "OPEN", 5, None, None, None),
+        ("cursor", "__compaction", 14, "OPEN", None, "12:3", 1, 0),
         ("compacted", None, 15, "CLOSED", 10, "12:3", None, None),
-        ("cursor", "s 1", 13, "OPEN", None, "11:4", 19, 1),
+        ("cursor", "s 1", 13, "OPEN", None, "11:4", 20, 1),
         ("delayed", "s 1", 17, "CLOSED", 10, None, None, None),
         ("schema", "version 0", 16, "CLOSED", 10, "16:0", None, None),
     ]
@@ -284,7 +284,7 @@ def test_ledgers_of_unknown_topics_are_listed_only_with_no_others(
     bkctl: Bkctl, later: list[str], far: str
 ) -> None:
     careful = bkctl("pulsar", "orphans", "-o", "name")
-    assert (careful.code, careful.out) == (0, "18\n")
+    assert (careful.code, careful.out) == (9, "18\n")
     assert "1 ledger is left out because some topics, such as persistent://a/b/far," in careful.err
     told = bkctl("pulsar", "orphans", "-o", "name", "--no-others")
     assert told.out == "18\n20\n"
@@ -526,7 +526,9 @@ def test_read_decodes_what_pulsar_wrote(bkctl: Bkctl, cluster: ScriptedCluster, 
         31, [pb((2, info))], custom_metadata=made_for("schema", schema_id="public/default/numbers")
     )
     write(uri, {"/schemas/public/default/numbers": schemas([404, 31])})  # the first one is lost
-    rows = items(bkctl("ledger", "read", "30", "--decode", "pulsar", "-o", "json"))
+    result = bkctl("ledger", "read", "30", "--decode", "pulsar", "-o", "json")
+    assert (result.code, "entry 1 was not decoded: encrypted" in result.err) == (9, True)
+    rows = json.loads(result.out)["items"]
     keys = ("entry_id", "batch_index", "key", "payload", "schema", "error")
     assert [tuple(row[key] for key in keys) for row in rows] == [
         (0, 0, "k", "5", "version 1: INT32", None),

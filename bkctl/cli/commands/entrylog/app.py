@@ -29,6 +29,7 @@ from bkctl.cli.shared.offline_files import (
     corruption_cells,
     directories_from_options,
     entry_cells,
+    exit_if_unchecked,
     find_file,
     known_digests,
     parse_entry_filter,
@@ -247,8 +248,9 @@ def verify(
     Specify logs by path or, with -l or -c, by id: 26 (decimal), 0x1a or 1a.log. The bookie may be running;
     --all skips logs that it deletes meanwhile. After a crash, an unsealed log may end in a torn entry, which
     is not corruption. `digests_unknown` counts entries that cannot be checked, because the MAC password is
-    missing, the digest type is DUMMY, or no entry of the ledger matches any digest type. Exit code 7: a log
-    is corrupt.
+    missing, the digest type is DUMMY, or no entry of the ledger matches any digest type.
+
+    Exit code 7: a log is corrupt; else 9: some entries could not be checked.
     """
     from bkctl.offline.files import file_status
 
@@ -267,10 +269,10 @@ def verify(
     sizes = {path: file_status(path).st_size for path in paths if logs or path_exists(path)}
     failures: list[Row] = []
     with counting_progress("checking", "entries", sum(sizes.values())) as counted:
-        done_bytes = count = 0
+        done_bytes = count = unchecked = 0
 
         def check(path: Path) -> Row | None:
-            nonlocal done_bytes, count
+            nonlocal done_bytes, count, unchecked
             try:
                 row = _verify_row(path, known, lambda at, taken: counted(done_bytes + at, count + taken))
             except NotFoundError:
@@ -278,10 +280,12 @@ def verify(
                     raise
                 return None
             done_bytes, count = done_bytes + sizes[path], count + row["entries"]
+            unchecked += row["digests_unknown"]
             return row
 
         emit_checks("EntryLogVerification", verify_files(list(sizes), check, failures), _VERIFY_COLUMNS)
     raise_corruption(failures, len(sizes))
+    exit_if_unchecked(unchecked)
     note(f"checked {count_of(count, 'entry')} in the entry logs: no corruption")
 
 

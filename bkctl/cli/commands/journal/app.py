@@ -27,6 +27,7 @@ from bkctl.cli.shared.offline_files import (
     corruption_cells,
     directories_from_options,
     entry_cells,
+    exit_if_unchecked,
     find_file,
     known_digests,
     parse_entry_filter,
@@ -277,7 +278,9 @@ def verify(
     checked. A torn tail after a crash is not corruption. `lost_bytes` counts unreadable bytes. Records after
     the first corruption may be intact (`records_behind`, `ledgers_behind`), but a replay does not reach them.
     `digests_unknown` counts entries that cannot be checked, because the MAC password is missing, the digest
-    type is DUMMY, or no entry of the ledger matches any digest type. Exit code 7: a file is corrupt.
+    type is DUMMY, or no entry of the ledger matches any digest type.
+
+    Exit code 7: a file is corrupt; else 9: some entries could not be checked.
     """
     from bkctl.offline.files import file_status
 
@@ -295,17 +298,19 @@ def verify(
     sizes = {path: file_status(path).st_size for path in paths}
     failures: list[Row] = []
     with counting_progress("checking", "records", sum(sizes.values())) as counted:
-        done_bytes = records = 0
+        done_bytes = records = unchecked = 0
 
         def check(path: Path) -> Row:
-            nonlocal done_bytes, records
+            nonlocal done_bytes, records, unchecked
             row = _verify_row(path, known, directories)
             done_bytes, records = done_bytes + sizes[path], records + row["records"]
+            unchecked += row["digests_unknown"]
             counted(done_bytes, records)
             return row
 
         emit_checks("JournalVerification", verify_files(paths, check, failures), _VERIFY_COLUMNS)
     raise_corruption(failures, len(paths))
+    exit_if_unchecked(unchecked)
     note(f"checked {count_of(records, 'record')} in the journal: no corruption")
 
 

@@ -4,7 +4,11 @@ from collections.abc import Iterator, Sequence
 from itertools import chain
 from typing import TYPE_CHECKING, Any
 
+import typer
+
 from bkctl.cli.commands.ledger.sinks import RowSink
+from bkctl.cli.confirm import note
+from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.render import Column, Row
 from bkctl.cli.shared.payload_columns import PAYLOAD_COLUMNS, preview
 from bkctl.cli.shared.payload_sinks import payload_fields
@@ -51,15 +55,19 @@ class PulsarSink(RowSink):
         super().__init__(hexadecimal=hexadecimal, marked=marked, columns=_COLUMNS)
         self._decoder = decoder
         self._over_limit: str | None = None  # describes the first entry that exceeded a decoding limit
+        self._undecoded: str | None = None  # describes the first entry whose messages are not shown
 
     def write(self, items: Sequence[int], payloads: list[bytes]) -> None:
         self._rows.write(chain.from_iterable(map(self._of, items, payloads, strict=True)))
 
     def end(self) -> None:
-        """Finish the output. Raises RefusedError if it lacks the messages of an entry because of a limit."""
+        """Finish the output. If it lacks messages, exit with 9, or raise RefusedError for a limit."""
         super().end()
         if self._over_limit is not None:
             raise RefusedError(f"{self._over_limit}; use --raw to read its bytes")
+        if self._undecoded is not None:
+            note(f"{self._undecoded}; use --raw to read its bytes")
+            raise typer.Exit(ExitCode.PARTIAL)
 
     def _of(self, entry_id: int, payload: bytes) -> Iterator[Row]:
         common: dict[str, Any] = dict.fromkeys(column.key for column in _COLUMNS)
@@ -70,10 +78,13 @@ class PulsarSink(RowSink):
             for row in self._decoder.rows(payload):
                 if isinstance(row.get("payload"), bytes):
                     row |= self._payload(row.pop("payload"))
+                if row.get("error") and self._undecoded is None:
+                    self._undecoded = f"entry {entry_id} was not decoded: {row['error']}"
                 yield common | row
         except CorruptDataError as error:
             if isinstance(error, DecodeLimitError) and self._over_limit is None:
                 self._over_limit = f"entry {entry_id} was not decoded: {error}"
+            self._undecoded = self._undecoded or f"entry {entry_id} was not decoded: {error}"
             yield common | self._payload(payload) | {"error": str(error)}
 
     def _payload(self, payload: bytes) -> dict[str, Any]:

@@ -114,7 +114,7 @@ def orphans(
 
     Exit code 4: the result would be uncertain, for example because some metadata is unknown; 9: ledgers were
     skipped, because the bookies did not report whether they are being written, or for lack of
-    '--trust-shards'.
+    '--no-others' or '--trust-shards'.
     """
     writer, left_out = _writer("PulsarOrphanList", _ORPHAN_COLUMNS), SkippedLedgers()
     search = _orphans(metadata_uri(), also, no_others, trust_shards, _times(wait, older), left_out)
@@ -159,7 +159,7 @@ class _Times(NamedTuple):
 
 
 def _times(wait: str, older: str) -> _Times:
-    times = _Times(parse_duration_ms(wait), parse_duration_ms(older))
+    times = _Times(parse_duration_ms(wait), parse_duration_ms(older, bare_unit=None))
     if min(times) < _SHORTEST_MS:
         raise BadInputError(
             "a ledger that a broker is about to reference would look orphaned; use 1m or more"
@@ -202,7 +202,7 @@ async def _orphans(
         for owner, ledger_id in [*search.unknown_owners.items()][:_OWNERS_SHOWN]:
             note(f"among them is ledger {ledger_id}, whose owner has an unknown kind of name: {owner}")
         if not no_others:
-            first = await _without_unknown_topics(search, first)
+            first = await _without_unknown_topics(search, first, left_out)
         if not trust_shards and await _has_unchecked_shards(client, catalogue):
             first = await _only_trimmed(search, first, left_out)
         if not first:
@@ -228,11 +228,11 @@ async def _store_ahead_ms(client: "BookKeeper") -> int:
 
 
 async def _without_unknown_topics(
-    search: "OrphanSearch", found: "dict[int, UnreferencedLedger]"
+    search: "OrphanSearch", found: "dict[int, UnreferencedLedger]", left_out: SkippedLedgers
 ) -> "dict[int, UnreferencedLedger]":
     known = await search.of_known_topics(found)
     if unknown := [each.owner.topic for ledger_id, each in found.items() if ledger_id not in known]:
-        note(
+        left_out.note(
             f"{count_of(len(unknown), 'ledger is', 'ledgers are')} left out because some topics, such as "
             f"{unknown[0]}, do not exist "
             "here: they were deleted, or belong to another Pulsar cluster; name that cluster's store with "

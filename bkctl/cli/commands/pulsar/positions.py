@@ -48,12 +48,16 @@ class CursorPositions:
             return CorruptDataError("it has no position")
         return cursor.progress
 
-    async def entries_of(self, ledger_id: int) -> int | None:
-        """Return the number of confirmed entries of an open ledger, or None if its bookies do not respond."""
-        from bkctl.pulsar.open_ledgers import last_confirmed
+    async def entries_of(self, ledger_id: int, report: Callable[[str], None]) -> int | None:
+        """Return the number of stored entries of an open ledger, or report why it is unknown.
+
+        The LAC would be too low, because an idle broker does not confirm its last entry.
+        """
+        from bkctl.pulsar.open_ledgers import last_stored
 
         try:
             async with self._reads:
-                return await last_confirmed(self._client, ledger_id) + 1
-        except BkctlError:
+                return await last_stored(self._client, ledger_id) + 1
+        except BkctlError as error:
+            report(f"the entries of the open ledger {ledger_id} are not counted: {error}")
             return None

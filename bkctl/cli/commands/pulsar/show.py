@@ -70,7 +70,8 @@ def show(topic: TopicArgument, also: ExtraStores = None) -> None:
     deleted, and `idle_since` is when its last consumer left. `time` is when the ledger was closed, and
     `broker` serves the topic.
 
-    Exit code 7: a ledger is missing; 9: some metadata or the position of a cursor could not be interpreted.
+    Exit code 7: a ledger is missing; 9: some metadata, the position of a cursor or the end of the open
+    ledger could not be read.
     """
     from bkctl.pulsar import topic_names
 
@@ -125,7 +126,7 @@ async def _topic_rows(
     ledgers = topic.ledger.ledgers
     open_entries = None
     if ledgers and ledgers[-1].entries is None:
-        open_entries = await positions.entries_of(ledgers[-1].ledger_id)
+        open_entries = await positions.entries_of(ledgers[-1].ledger_id, errors.append)
     progress = await positions.of(topic, errors.append)
     broker = await _if_readable(catalogue.broker(topic.name), errors.append)
     about = _summary(topic, open_entries) | {"broker": broker}
