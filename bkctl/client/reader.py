@@ -534,16 +534,17 @@ class LedgerReader:
         unconfirmed = await self._unconfirmed_ids()
         backoff, clock = Backoff(_RECHECK_S, _RECHECK_S_MAX), asyncio.get_running_loop().time
         while not self.closed and self._lac + 1 in unconfirmed:
-            if left_s <= 0:
-                await self._reject_unconfirmed(unconfirmed[-1])
-                break
             before, delay_s = self._lac, min(left_s, backoff.take())
             await asyncio.sleep(delay_s)
             asked_s = clock()
             await self.read_last_add_confirmed()
             # A slow response is older than it seems, so it uses up no more of the wait than a delay does.
             spent_s = delay_s + min(clock() - asked_s, _RECHECK_S_MAX)
-            left_s = wait_s if self._lac > before else left_s - spent_s
+            if self._lac > before:
+                left_s = wait_s
+            elif (left_s := left_s - spent_s) <= 0:
+                await self._reject_unconfirmed(unconfirmed[-1])
+                break
         return self._lac
 
     async def _unconfirmed_ids(self) -> range:
@@ -750,7 +751,8 @@ class LedgerReader:
         It returns every entry that any bookie reports as confirmed. While bookies or the metadata store are
         unavailable, it waits without a limit of its own. After a cancelled or failed `anext`, the same
         iterator resumes at the next entry. The iterator raises those errors of `read` and `poll` that
-        waiting cannot resolve, including `ClientClosedError` once this reader is closed.
+        waiting cannot resolve, including `ClientClosedError` once this reader is closed, and
+        `NoSuchLedgerOnMetadataServerError` if a deletion leaves confirmed entries unread.
 
         Args:
             first: The id of the first entry.
@@ -800,6 +802,10 @@ class LedgerReader:
                     singly_until = next_id + 1
                 else:
                     raise
+        if next_id <= self._lac:
+            raise NoSuchLedgerOnMetadataServerError(
+                f"ledger {self.ledger_id} was deleted before its entry {next_id} was read"
+            )
 
     # -- closing ---------------------------------------------------------------------------------
 

@@ -28,19 +28,21 @@ from bkctl.client.arguments import (
 )
 from bkctl.client.bookkeeper import BookKeeper
 from bkctl.client.read.read_ahead import ReadAhead
-from bkctl.client.reader import reject_unfinished_import
+from bkctl.client.reader import LedgerReader, reject_unfinished_import
 from bkctl.errors import (
     BkctlError,
     MetadataStoreError,
     NoSuchEntryError,
     NoSuchLedgerOnMetadataServerError,
     ReadError,
+    RequestTimeoutError,
+    UnconfirmedEndError,
 )
 from bkctl.formats.entry import HEADER_BYTES, Digester, read_header
 from bkctl.formats.entry_batch import entries_among, total_size
 from bkctl.formats.loss_record import LossRecord
 from bkctl.inspection.bookie_status import checked_digester, query_bookies, read_valid_metadata
-from bkctl.inspection.facts import BookieStatuses, known_end
+from bkctl.inspection.facts import known_end
 from bkctl.inspection.replica_faults import (
     BadRange,
     BadReplica,
@@ -158,7 +160,7 @@ class VerificationScope:
     Attributes:
         ledger_id: The ledger.
         first: The first entry id.
-        last: The last entry id, or None for the last confirmed entry.
+        last: The last entry id, or None for the last one that may have been acknowledged.
         sample: The entries to check in that range, or None for all.
         bookies: The bookies whose replicas are read. Empty means all.
         password: The ledger's password, or None to use the one in its metadata.
@@ -243,6 +245,7 @@ class _Verifier:
         self._stored = stored
         self._read_s = asyncio.get_running_loop().time()
         self._waits = 0
+        self._unclosed: LedgerReader | None = None  # knows the LAC of such a ledger
         self._digester: Digester | None = checked_digester(scope.ledger_id, stored.value, scope.password)
         if stored.value.digest_type is None:
             self._digester = None  # detected from the first replicas
@@ -294,24 +297,45 @@ class _Verifier:
     async def _last(self) -> int:
         """Return the last entry to check. Raises NoSuchEntryError, ReadError."""
         scope, metadata = self._scope, self._stored.value
-        results: BookieStatuses = {}
-        if not metadata.closed:
-            ensemble = metadata.last_segment.ensemble
-            digester = checked_digester(scope.ledger_id, metadata, scope.password)
-            results = await query_bookies(self._client, scope.ledger_id, ensemble, digester)
-            if all(status.lac is None for status in results.values()):
-                self._check.error = ReadError(
-                    f"ledger {scope.ledger_id} is {metadata.state.name}, and no bookie of its last ensemble "
-                    "reports what is confirmed"
-                )
-        end = known_end(metadata, results)
+        end = known_end(metadata, {}) if metadata.closed else await self._unclosed_end()
         last = end if scope.last is None else scope.last
         if last > end or (scope.first > end and scope.first > 0):
             beyond = max(last, scope.first)
-            raise NoSuchEntryError(
-                f"ledger {scope.ledger_id} has no confirmed entry {beyond}; the last one is {end}"
+            raise self._check.error or NoSuchEntryError(
+                f"ledger {scope.ledger_id} has no entry {beyond}; the last one is {end}"
             )
         return last
+
+    async def _unclosed_end(self) -> int:
+        """Return the last entry that may have been acknowledged, or record why it is unknown."""
+        scope, metadata = self._scope, self._stored.value
+        try:
+            async with await self._client.open_ledger_no_recovery(scope.ledger_id, scope.password) as ledger:
+                self._unclosed, self._stored = ledger, ledger._metadata
+                self._adopt()
+                return max(ledger.last_add_confirmed, (await ledger._unconfirmed_ids()).stop - 1)
+        except (ReadError, RequestTimeoutError) as error:  # the bookies that respond give a lower bound
+            digester = checked_digester(scope.ledger_id, metadata, scope.password)
+            ensemble = metadata.last_segment.ensemble
+            end = known_end(metadata, await query_bookies(self._client, scope.ledger_id, ensemble, digester))
+            if scope.last is None or scope.last > end:
+                self._check.error = error
+            return end
+
+    async def _without_unconfirmed(self, bad: list[BadReplica]) -> list[BadReplica]:
+        """Omit the missing replicas of unconfirmed entries, which need not have been acknowledged."""
+        if (ledger := self._unclosed) is None:
+            return bad
+
+        def is_doubtful(replica: BadReplica) -> bool:
+            return replica.fault is ReplicaFault.MISSING and replica.entry_id > ledger.last_add_confirmed
+
+        if self._check.error is None and any(map(is_doubtful, bad)):
+            try:
+                await ledger.read_end(0)  # the writer has had the time of `_waited`
+            except UnconfirmedEndError as error:
+                self._check.error = error
+        return [replica for replica in bad if not is_doubtful(replica)]
 
     def _requests_for(self, batch: Sequence[int]) -> dict[BookieId, list[int]]:
         """Return the entries of the batch that each bookie should have."""
@@ -370,7 +394,7 @@ class _Verifier:
                 break
             _, requests, responses = await self._fetch(batch)
             bad = self._bad(requests, responses)
-        return requests, responses, bad
+        return requests, responses, await self._without_unconfirmed(bad)
 
     def _bad(self, requests: EntryRequests, responses: EntryResponses) -> list[BadReplica]:
         ledger_id = self._scope.ledger_id

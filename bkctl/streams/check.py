@@ -8,7 +8,7 @@ from contextlib import aclosing
 from typing import NamedTuple
 
 from bkctl.client.bookkeeper import BookKeeper
-from bkctl.errors import BookKeeperError, CorruptDataError
+from bkctl.errors import BookKeeperError, CorruptDataError, UnconfirmedEndError
 from bkctl.formats.log_record import TXID_MAX, StoredRecord
 from bkctl.formats.log_segment import LogSegment, Truncation
 from bkctl.quorum.reads import Entry
@@ -16,15 +16,19 @@ from bkctl.runtime.text import count_of
 from bkctl.streams.segments import records_in, start_sequence_id, user_records_of
 from bkctl.streams.small_segments import SmallSegments
 from bkctl.streams.store import StreamStore
-from bkctl.types import EntryId
+from bkctl.streams.stream_end import StreamEnd
 
 
 class StreamFinding(NamedTuple):
-    """An inconsistency in a log segment, or in one of its entries if `entry_id` is set."""
+    """An inconsistency in a log segment, or in one of its entries if `entry_id` is set.
+
+    If `is_unconfirmed` is set, it is no inconsistency: records at the end could not be checked.
+    """
 
     segment: int
     entry_id: int | None
     what: str
+    is_unconfirmed: bool = False
 
 
 class SegmentCheck:
@@ -76,7 +80,7 @@ async def check_stream(
         CorruptDataError: The list of segments is invalid.
     """
     segments = await store.segments(name)
-    txid = 0
+    txid, end = 0, StreamEnd(store, client, name, password)
     async with aclosing(SmallSegments(client, password)) as ahead:
         for segment in segments:
             if segment.truncation is Truncation.TRUNCATED or segment.empty:
@@ -90,7 +94,9 @@ async def check_stream(
                 if (small := await ahead.take(segment, segments)) is not None:
                     await _check_entries(small.entries_from(0), following, found)
                 else:
-                    await _check_ledger(client, segment, password, following, found)
+                    await _check_ledger(client, end, password, following, found)
+            except UnconfirmedEndError as error:
+                found.append(StreamFinding(segment.number, None, str(error), is_unconfirmed=True))
             except BookKeeperError as error:
                 found.append(StreamFinding(segment.number, None, f"ledger {segment.ledger_id}: {error}"))
             else:
@@ -102,16 +108,19 @@ async def check_stream(
 
 async def _check_ledger(
     client: BookKeeper,
-    segment: LogSegment,
+    end: StreamEnd,
     password: bytes,
     following: SegmentCheck,
     found: list[StreamFinding],
 ) -> None:
     """Check all entries of a segment and append to `found`. Raises BookKeeperError if a read fails."""
+    segment = following.segment
     async with await client.open_ledger_no_recovery(segment.ledger_id, password) as reader:
         if segment.completed and not reader.closed:
             found.append(StreamFinding(segment.number, None, f"ledger {segment.ledger_id} is not closed"))
-        await _check_entries(reader.entries(EntryId(0)), following, found)
+        await _check_entries(
+            reader.entries() if reader.closed else end.entries(reader, segment, 0), following, found
+        )
 
 
 async def _check_entries(

@@ -54,7 +54,8 @@ class Positions:
     """Looks up positions in one stream. `LogNamespace.positions` returns an instance.
 
     Lookups see only confirmed records, and do not disturb the writer. They raise `NotFoundError` if the
-    stream does not exist, and `BookKeeperError` if a ledger cannot be read.
+    stream does not exist, and `BookKeeperError` if a ledger cannot be read. `last` and `count` raise
+    `UnconfirmedEndError` instead of leaving out acknowledged records.
     """
 
     def __init__(
@@ -147,7 +148,7 @@ class Positions:
             if segment.completed and segment.truncation is Truncation.ACTIVE and 0 < segment.records <= count:
                 position, count = segment.first, count - segment.records  # its ledger need not be read
             elif count > 0:
-                async with aclosing(self._backwards(segment)) as entries:
+                async with aclosing(self._backwards(segment, visible=True)) as entries:
                     async for entry_id, records in entries:
                         for record in reversed(records):
                             position, count = Dlsn(segment.number, entry_id, record.slot), count - 1
@@ -155,33 +156,40 @@ class Positions:
                                 return position
         return position or await self.newest()
 
-    async def last(self) -> LastRecord | None:
-        """Return the last record that readers can see, or None if the stream has no records."""
+    async def last(self, *, visible: bool = False) -> LastRecord | None:
+        """Find the last acknowledged record.
+
+        Args:
+            visible: Find the last one that readers can see at once, even if unconfirmed ones follow it.
+
+        Returns:
+            That record, or None if the stream has no records.
+        """
         segments = await self._segments()
         for segment in _newest_first(segments):
-            async with aclosing(self._backwards(segment)) as entries:
+            async with aclosing(self._backwards(segment, visible=visible)) as entries:
                 async for entry_id, records in entries:
                     start, record = start_sequence_id(segments, segment.number), records[-1]
                     sequence_id = None if start is None else start + record.position - 1
                     return LastRecord(Dlsn(segment.number, entry_id, record.slot), record.txid, sequence_id)
         return None
 
-    async def count(self, segments: Sequence[LogSegment]) -> int | None:
-        """Count the records in log segments, including the confirmed ones of an open segment.
+    async def count(self, segments: Sequence[LogSegment]) -> int:
+        """Count the records in log segments, including those of an open segment.
 
         Args:
             segments: The stream's log segments.
 
         Returns:
-            The number of records, or None if none is confirmed, although an open segment may have some.
+            The number of records.
         """
         total = sum(segment.records for segment in segments if segment.completed)
-        unfinished = [segment for segment in segments if not segment.completed]
-        for segment in unfinished:
+        for segment in (each for each in segments if not each.completed):
             async with await self._open(segment.ledger_id) as reader:
+                await self._end.require_confirmed(reader, segment)
                 if (last := await last_record(reader, segment)) is not None:
                     total += last[1].position
-        return None if unfinished and not total else total
+        return total
 
     async def count_after(self, position: Dlsn, last: LastRecord) -> int | None:
         """Count the records after a position that are not truncated.
@@ -228,9 +236,13 @@ class Positions:
         ]
         return start + (following[0].position - 1 if following else records[-1].position)
 
-    async def _backwards(self, segment: LogSegment) -> AsyncGenerator[tuple[int, list[StoredRecord]]]:
+    async def _backwards(
+        self, segment: LogSegment, *, visible: bool
+    ) -> AsyncGenerator[tuple[int, list[StoredRecord]]]:
         """Yield the entries of a segment that contain user records, newest first."""
         async with await self._open(segment.ledger_id) as reader:
+            if not visible:
+                await self._end.require_confirmed(reader, segment)
             end, count = int(reader.last_add_confirmed), 2  # the last entry is often a control record
             while end >= segment.min_entry_id:
                 first = max(segment.min_entry_id, end - count + 1)

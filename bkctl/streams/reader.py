@@ -30,7 +30,8 @@ class LogReader:
 
     Iterating raises `RecordsGoneError` if unread records were truncated and `skip_gaps` is not set,
     `PositionBeyondEndError` if the stream has never reached the start position, `CorruptDataError` for an
-    entry that cannot be decoded, and `BookKeeperError` if a ledger cannot be read.
+    entry that cannot be decoded, and `BookKeeperError` if a ledger cannot be read. Without `follows`, it
+    raises `UnconfirmedEndError` after the last confirmed record if acknowledged ones may follow.
 
     Use the reader as an async context manager, or call `close`. It is also closed with its namespace, and
     when the program no longer refers to it or to one of its iterators.

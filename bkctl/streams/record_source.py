@@ -41,7 +41,6 @@ from bkctl.streams.small_segments import SmallSegments
 from bkctl.streams.statistics import NamespaceCounters
 from bkctl.streams.store import StreamStore
 from bkctl.streams.stream_end import StreamEnd
-from bkctl.types import EntryId
 
 _FETCHED_BYTES_MAX = 64 << 10  # enough small entries that a switch of tasks costs little for each
 RETRY_S = 0.5
@@ -84,6 +83,7 @@ class RecordSource:
         self._password = password
         self._counters = counters
         self._state = state
+        self._end = StreamEnd(store, client, name, password)
         self._segments: list[LogSegment] = []
         self._changed = asyncio.Event()  # set if the segments may have changed
         self._changed.set()
@@ -231,8 +231,7 @@ class RecordSource:
         if self._changed.is_set():
             self._segments = await self._list(state.next.segment - 1)
         if not self._is_start_checked:
-            end = StreamEnd(self._store, self._client, self.name, self._password)
-            await end.require_reached(state.position, self._segments, follows=self._follows)
+            await self._end.require_reached(state.position, self._segments, follows=self._follows)
             self._is_start_checked = True
         if state.needs_count(self._segments):
             positions = Positions(self._store, self._client, self.name, self._password)
@@ -267,7 +266,7 @@ class RecordSource:
                 async with await self._client.open_ledger_no_recovery(
                     step.segment.ledger_id, self._password, follows=self._follows
                 ) as reader:
-                    await self._pass_on(self._entries(reader, EntryId(step.entry_id), singly=singly))
+                    await self._pass_on(self._entries(reader, step, singly=singly))
         except EntryGivenUpError as error:
             if not singly:  # a whole batch failed, so find the entry
                 self._read_singly = True
@@ -282,17 +281,17 @@ class RecordSource:
             elif reader.deleted:
                 await self._await_truncation(step.segment)
             else:
-                return not self._follows and not self._is_lac_stale
+                return not (self._follows or self._is_lac_stale or singly)
         return False
 
-    def _entries(self, reader: LedgerReader, first: EntryId, *, singly: bool) -> AsyncGenerator[Entry]:
-        """Yield entries until the ledger is closed or gone, or without `follows` up to its LAC."""
+    def _entries(self, reader: LedgerReader, step: ReadSegment, *, singly: bool) -> AsyncGenerator[Entry]:
+        """Yield entries until the ledger is closed or gone, or without `follows` up to its current end."""
+        first = step.entry_id
         if singly:
             return _one_by_one(reader, first)
-        # `tail` would keep waiting for an unreadable entry after a truncation has removed it.
-        if self._follows and not reader.closed:
-            return reader.tail(first)
-        return reader.entries(first, reader.last_add_confirmed)
+        if reader.closed:  # `tail` would keep waiting for an unreadable entry that a truncation has removed
+            return reader.entries(first)
+        return reader.tail(first) if self._follows else self._end.entries(reader, step.segment, first)
 
     async def _pass_on(self, source: AsyncGenerator[Entry]) -> None:
         """Pass on entries to the callers. This returns or raises only after they have all been taken."""

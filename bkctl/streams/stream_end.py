@@ -1,23 +1,25 @@
 """Determines whether the end of a stream is unconfirmed, and whether a position lies beyond it."""
 
 import logging
-from collections.abc import Sequence
+from collections.abc import AsyncGenerator, Sequence
+from contextlib import aclosing
 from dataclasses import dataclass
 from functools import partial
 
 from bkctl.client.bookkeeper import BookKeeper
-from bkctl.client.read.unconfirmed import UnconfirmedEntries
 from bkctl.client.reader import LedgerReader
 from bkctl.errors import (
     BookKeeperError,
     CorruptDataError,
     NoSuchLedgerOnMetadataServerError,
     PositionBeyondEndError,
+    UnconfirmedEndError,
 )
 from bkctl.formats.dlsn import FIRST, Dlsn
 from bkctl.formats.log_segment import LogSegment
 from bkctl.formats.loss_record import LossRecord
 from bkctl.quorum.lac import NEGATIVE
+from bkctl.quorum.reads import Entry
 from bkctl.streams.lock import owner_of
 from bkctl.streams.segments import records_in, user_records_of
 from bkctl.streams.store import StreamStore
@@ -42,6 +44,13 @@ class UnconfirmedEnd:
     position: Dlsn
     writer: str | None
 
+    def describe(self, stream: str) -> str:
+        """Return a sentence that says which records of `stream` may be left out, and why."""
+        cause = "its writer ended without confirming them"
+        if self.writer is not None:
+            cause = f"its writer {self.writer} has not confirmed them"
+        return f"stream {stream} may have more records from {self.position} on, because {cause}"
+
 
 class StreamEnd:
     """Examines the end of one stream, without disturbing its writer."""
@@ -60,13 +69,45 @@ class StreamEnd:
             async with await self._client.open_ledger_no_recovery(
                 segment.ledger_id, self._password
             ) as reader:
-                entries = UnconfirmedEntries(self._client.pool, reader, self._password)
-                entry_id = await _first_with_records(reader, segment, await entries.find())
-                if entry_id is None:
-                    continue
-                writer = await owner_of(self._store, self._name)
-                if await entries.stays_unconfirmed(entry_id, 0 if writer is None else wait_ms / 1000):
-                    return UnconfirmedEnd(Dlsn(segment.number, entry_id, 0), writer)
+                if (end := await self._await_confirmation(reader, segment, 0, wait_ms)) is not None:
+                    return end
+        return None
+
+    async def require_confirmed(self, reader: LedgerReader, segment: LogSegment, first: int = 0) -> None:
+        """Advance the LAC of a segment's reader past all acknowledged records from entry `first` on.
+
+        Raises UnconfirmedEndError if their writer does not confirm them, and the reader's other errors.
+        """
+        if (end := await self._await_confirmation(reader, segment, first, CONFIRMATION_MS)) is not None:
+            raise UnconfirmedEndError(f"{end.describe(self._name)}; the next writer recovers them")
+
+    async def entries(self, reader: LedgerReader, segment: LogSegment, first: int) -> AsyncGenerator[Entry]:
+        """Yield the entries from `first` up to the last acknowledged record; see `require_confirmed`."""
+        last = reader.last_add_confirmed
+        async with aclosing(reader.entries(first, last)) as entries:
+            async for entry in entries:
+                yield entry
+        first = max(first, last + 1)
+        await self.require_confirmed(reader, segment, first)
+        async with aclosing(reader.entries(first, reader.last_add_confirmed)) as entries:
+            async for entry in entries:
+                yield entry
+
+    async def _await_confirmation(
+        self, reader: LedgerReader, segment: LogSegment, first: int, wait_ms: float
+    ) -> UnconfirmedEnd | None:
+        """Apply `LedgerReader.read_end` to the entries that have user records."""
+        stored = await reader._unconfirmed_ids()
+        entry_id = await _first_with_records(reader, segment, range(max(first, stored.start), stored.stop))
+        if entry_id is None:
+            return None
+        writer = await owner_of(self._store, self._name)
+        try:
+            await reader.read_end(0 if writer is None else wait_ms)
+        except UnconfirmedEndError:
+            left = range(max(entry_id, reader.last_add_confirmed + 1), stored.stop)
+            if (entry_id := await _first_with_records(reader, segment, left)) is not None:
+                return UnconfirmedEnd(Dlsn(segment.number, entry_id, 0), writer)
         return None
 
     async def require_reached(
@@ -82,10 +123,7 @@ class StreamEnd:
         if segments and not await self._exceeds(position, segments[-1], follows=follows):
             own = next((each for each in segments[:-1] if each.number == position.segment), None)
             if own is not None and await self._exceeds(position, own, follows=follows):
-                log.warning(
-                    "stream %s: position %s is beyond the end of its segment, so it may stem from a deleted "
-                    "stream of that name", self._name, position,
-                )  # fmt: skip
+                raise self._beyond(position, f"whose segment {own.number} ends before it")
             return
         # The position may come from a process whose server is ahead of this one's.
         await self._store.call(partial(self._store.tree.sync, self._store.paths(self._name).segments))
@@ -99,8 +137,11 @@ class StreamEnd:
             return
         else:
             end = "is empty"
-        raise PositionBeyondEndError(
-            f"position {position} is beyond the end of stream {self._name}, which {end}; if the stream was "
+        raise self._beyond(position, f"which {end}")
+
+    def _beyond(self, position: Dlsn, detail: str) -> PositionBeyondEndError:
+        return PositionBeyondEndError(
+            f"position {position} is beyond the end of stream {self._name}, {detail}; if the stream was "
             "deleted and created again, start at its oldest record"
         )
 
@@ -139,8 +180,14 @@ class StreamEnd:
                 return False
             if isinstance(error, NEGATIVE):  # all replicas agree, so it was never acknowledged
                 return True
-            log.warning("stream %s: position %s may be beyond its end: %s", self._name, position, error)
-            return False
+            try:
+                stored = await reader._unconfirmed_ids()
+            except (
+                BookKeeperError
+            ):  # only a follower opens a ledger with so few bookies, and it must not fail
+                log.warning("stream %s: position %s may be beyond its end: %s", self._name, position, error)
+                return False
+            return entry_id > reader.last_add_confirmed and entry_id not in stored
         return position.slot > records_in(entry.payload, segment, entry_id)[-1].slot + 1
 
 

@@ -119,7 +119,7 @@ import asyncio, gc, multiprocessing, os, signal, time
 from bkctl.client import BlockingBookKeeper, BookKeeper
 from bkctl.streams import BlockingLogNamespace, LedgerShape, LogNamespace, WriterOptions
 LOGS, LATE = dict(bind=True, shape=LedgerShape(1, 1, 1)), WriterOptions(visible_after_ms=3_600_000)
-PATIENT = dict(add_timeout_ms=600_000, read_timeout_ms=600_000)
+PATIENT = dict(add_timeout_ms=600_000, read_timeout_ms=600_000, explicit_lac_interval_ms=0)
 signal.signal(signal.SIGINT, signal.default_int_handler)
 signal.signal(signal.SIGTERM, lambda *_: sys.exit(0))
 
@@ -215,7 +215,7 @@ _ENDS = {
             assert os.wait()[1] == 0
             reader = bk.open_ledger_no_recovery(ledger.ledger_id)
             assert (reader.closed, reader.last_add_confirmed) == (False, -1)
-            assert not list(logs.reader(writer.name))
+            assert logs.positions(writer.name).last(visible=True) is None
     """,
 }
 

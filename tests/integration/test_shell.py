@@ -110,7 +110,7 @@ def test_readledger_of_one_bookie_prints_what_it_stores(cluster: Cluster) -> Non
 def test_readledger_disturbs_no_writer_unless_recovery_is_forced(cluster: Cluster) -> None:
     """1. A plain read leaves the ledger open.  2. -r without --yes is refused.  3. -r --yes closes it."""
     uri = cluster.uri
-    assert len(shell(uri, "readledger", "-l", "2")) < 10  # the last adds are not confirmed to readers
+    assert len(shell(uri, "readledger", "-l", "2", code=9)) < 10  # the last adds are not confirmed to readers
     shell(uri, "readledger", "-l", "2", "-r", code=4)
     assert "state=OPEN" in shell(uri, "ledgermetadata", "-l", "2")[1]
     assert len(shell(uri, "readledger", "-l", "2", "-r", "--yes")) == 10

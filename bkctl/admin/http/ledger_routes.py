@@ -21,7 +21,7 @@ from bkctl.admin.http.responses import (
 )
 from bkctl.client.factory import open_store
 from bkctl.client.reader import LedgerReader
-from bkctl.errors import NoSuchLedgerOnMetadataServerError
+from bkctl.errors import NoSuchLedgerOnMetadataServerError, UnconfirmedEndError
 from bkctl.metadata.store import MetadataStore
 from bkctl.types import EntryId, LedgerId
 
@@ -84,6 +84,11 @@ class LedgerRoutes:
             except NoSuchLedgerOnMetadataServerError as error:
                 return web.Response(status=404, text=str(error))
             async with reader:
+                try:
+                    if not 0 <= last <= reader.last_add_confirmed:
+                        await reader.read_end()
+                except UnconfirmedEndError as error:
+                    return web.Response(status=503, text=str(error))
                 members = _members(reader, first, last, page)
                 return await stream_json_object(request, members) or json_response({})
 

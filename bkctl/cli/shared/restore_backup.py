@@ -119,7 +119,7 @@ def _note_next_steps(plan: "RestorePlan") -> None:
         listing, recovery = Command("ledger list --state in_recovery -o name"), Command("ledger recover -")
         note(
             f"then recover the {count_of(plan.unclosed_ledgers, 'ledger that was', 'ledgers that were')} "
-            f"open, or reads can omit acknowledged entries: '{listing} | {recovery} --yes'"
+            f"open, so that all their entries can be read: '{listing} | {recovery} --yes'"
         )
 
 

@@ -65,7 +65,7 @@ class StreamRows:
             Upkeep(self._store, self._client, name).subscribers(),
         )
         positions = Positions(self._store, self._client, name, b"")
-        last = await positions.last() if segments else None
+        last = await positions.last(visible=True) if segments else None
         slowest, lag = None, None
         if subscribers:
             position = min(each.position for each in subscribers)

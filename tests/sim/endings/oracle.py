@@ -1,6 +1,8 @@
 """Checks, as another application would, what an ended object has left in the cluster."""
 
-from bkctl.errors import BkctlError
+from contextlib import suppress
+
+from bkctl.errors import BkctlError, UnconfirmedEndError
 from bkctl.streams import LogNamespace
 from tests.sim.endings.subjects import STREAM, Subject
 from tests.sim.endings.world import NAMESPACE
@@ -34,8 +36,11 @@ async def _check_ledger(subject: Subject, logs: LogNamespace) -> list[str]:
 
 
 async def _check_stream(subject: Subject, logs: LogNamespace) -> list[str]:
+    visible = []
     async with await logs.reader(STREAM) as reader:
-        visible = [record.payload async for record in reader]
+        with suppress(UnconfirmedEndError):  # records that were in flight may follow
+            async for record in reader:
+                visible.append(record.payload)  # noqa: PERF401 # the error would discard a comprehension
     await (await logs.writer(STREAM, wait_ms=0)).close()
     async with await logs.reader(STREAM) as reader:
         return _compare(subject, visible, [record.payload async for record in reader])

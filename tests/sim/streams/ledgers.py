@@ -20,6 +20,7 @@ from bkctl.errors import (
     NoSuchLedgerOnMetadataServerError,
     NotEnoughBookiesError,
     ReadError,
+    UnconfirmedEndError,
 )
 from bkctl.quorum.reads import Entry
 from bkctl.types import EntryId, LedgerId, LedgerMetadata
@@ -257,6 +258,7 @@ class SimReader:
         self._ledger_id = ledger_id
         self._ledger = ledger
         self.last_add_confirmed = EntryId(ledger.visible)
+        self._stored = len(ledger.entries)
         self.closed = ledger.closed
         self.metadata = LedgerMetadata(1, 1, 1, (), custom_metadata=ledger.custom_metadata)
         self._handle_closed = False
@@ -284,7 +286,22 @@ class SimReader:
             raise NoSuchEntryError(f"no entry {last}")
         return self._ledger.entries[first : last + 1]
 
-    async def entries(self, first: int, last: int | None = None) -> AsyncIterator[Entry]:
+    async def _unconfirmed_ids(self) -> range:
+        return range(0) if self.closed else range(self.last_add_confirmed + 1, self._stored)
+
+    async def read_end(self, wait_ms: float) -> EntryId:
+        clock = asyncio.get_running_loop().time
+        deadline_s = clock() + wait_ms / 1000
+        while await self._unconfirmed_ids():
+            await self._client.travel()
+            self._client.require_bookies()
+            self.closed, self.last_add_confirmed = self._ledger.closed, EntryId(self._ledger.visible)
+            if await self._unconfirmed_ids() and clock() >= deadline_s:
+                raise UnconfirmedEndError(f"ledger {self._ledger_id} has unconfirmed entries")
+            await asyncio.sleep(_POLL_US / 1e6)
+        return self.last_add_confirmed
+
+    async def entries(self, first: int = 0, last: int | None = None) -> AsyncIterator[Entry]:
         last = self.last_add_confirmed if last is None else last
         for entry_id in range(first, last + 1):
             yield (await self.read(entry_id, entry_id))[0]

@@ -211,7 +211,7 @@ def test_an_unknown_end_is_diagnosed_read_and_given_up(bkctl: Bkctl, cluster: Sm
     assert found["summary"].endswith("d is running but has lost data")
     assert found["next_command"] == "bkctl ledger accept-loss 9 --dry-run"
     read = bkctl("ledger", "read", "9", "--unconfirmed", "--raw")
-    assert (read.code, read.out.encode().splitlines()) == (0, PAYLOADS)
+    assert (read.code, read.out.encode().splitlines()) == (9, PAYLOADS)
     assert "may have entries after 9" in read.err
     assert "closes it at entry 9 and gives up all later entries" in bkctl("ledger", "accept-loss", "9").err
     assert row(bkctl, "ledger accept-loss 9 --confirm 9")["lost"] == ["9:10-"]

@@ -32,7 +32,7 @@ def test_ledger_show_reads_the_lac_without_fencing(terminal, four_bookies):
     assert not any(bookie.fenced or bookie.changes for bookie in four_bookies.bookies.values())
 
 
-def test_ledger_show_succeeds_although_bookies_are_down(terminal, four_bookies):
+def test_ledger_show_prints_the_metadata_although_bookies_are_down(terminal, four_bookies):
     four_bookies.ledger(7, state=OPEN, lac=8)
     four_bookies.down("a")
     out = terminal("ledger", "show", "7").out
@@ -40,7 +40,7 @@ def test_ledger_show_succeeds_although_bookies_are_down(terminal, four_bookies):
     assert "from entry 0: a (unresponsive), b, c\n" in out
     four_bookies.down("b", "c")
     result = terminal("ledger", "show", "7")
-    assert (result.code, "LAC       unknown" in result.out) == (0, True)
+    assert (result.code, "LAC       unknown" in result.out) == (9, True)
 
 
 def test_ledger_show_does_not_wait_for_a_bookie_that_never_responds(terminal, four_bookies, monkeypatch):

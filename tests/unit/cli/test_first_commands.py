@@ -40,7 +40,7 @@ def test_reading_no_confirmed_entry_points_to_the_unconfirmed_ones(bkctl: Bkctl,
     with scripted_cluster(uri) as cluster:
         cluster.ledger(1, [b"one"], state=MetadataState.OPEN, lac=-1)
         result = bkctl("ledger", "read", "1", "--raw")
-        assert (result.code, result.out, "--unconfirmed" in result.err) == (0, "", True)
+        assert (result.code, result.out, "--unconfirmed" in result.err) == (9, "", True)
 
 
 def test_the_first_stream_creates_the_default_namespace(bkctl: Bkctl) -> None:

@@ -480,7 +480,7 @@ def test_replicas_of_an_open_ledger_may_be_in_flight(
             cluster["c"].entries[42][8] = late
 
     cluster["c"].before_answer = arrives
-    result = bkctl("ledger", "verify", "42", "-o", "json")
+    result = bkctl("ledger", "verify", "42:0-8", "-o", "json")
     assert items(result) == []
     assert result.err.startswith("1 ledger, 9 entries, 27 replicas")
 

@@ -6,7 +6,6 @@ import shlex
 import pytest
 
 from bkctl.cli.exit_codes import ExitCode
-from bkctl.client.blocking import BlockingBookKeeper
 from bkctl.streams import BlockingLogNamespace, WriterOptions
 from tests.commands.states import killed_stream_writer
 from tests.unit.cli.small_cluster import small_cluster
@@ -41,7 +40,8 @@ def log(cluster, line):
 @pytest.mark.parametrize("command", COMMANDS)
 def test_a_killed_writer_is_reported(cluster, command):
     result = log(cluster, command.format("killed"))
-    assert (result.code, result.err.count(f"stream killed {WARNING}")) == (0, 1)
+    code = ExitCode.DONE if command.startswith("truncate") else ExitCode.PARTIAL  # it counts no later record
+    assert (result.code, result.err.count(f"stream killed {WARNING}")) == (code, 1)
     assert "beyond" not in result.err  # the subscriber is at an acknowledged record
 
 
@@ -51,7 +51,7 @@ def test_a_killed_writer_is_reported(cluster, command):
 def test_only_json_gains_the_field(cluster, command):
     assert json.loads(log(cluster, f"{command} -o jsonl").out)["end_unconfirmed"] is True
     for form in "csv", "wide":
-        assert "unconfirmed" not in log(cluster, f"{command} -o {form}").out.lower()
+        assert "end_unconfirmed" not in log(cluster, f"{command} -o {form}").out.lower()
 
 
 def test_a_deletion_does_not_count_unconfirmed_records_as_none(cluster):
@@ -73,7 +73,8 @@ def test_the_suggested_command_gets_the_records(cluster, addressed_advice):
 
 def test_a_lock_holder_is_reported_only_until_it_confirms_and_is_never_stopped(cluster):
     options = WriterOptions(visible_after_ms=600_000)
-    with BlockingLogNamespace(cluster.uri) as logs, logs.writer("live", options=options) as writer:
+    namespace = BlockingLogNamespace(cluster.uri, explicit_lac_interval_ms=0)
+    with namespace as logs, logs.writer("live", options=options) as writer:
         position = writer.write(b"one")
         end = logs.positions("live").unconfirmed_end(wait_ms=1)
         assert (end.position, end.writer is not None) == (position, True)
@@ -91,9 +92,19 @@ def test_a_subscriber_beyond_the_end_is_reported(cluster):
     assert (result.code, "beyond the end" in result.err) == (ExitCode.NOT_FOUND, True)
 
 
-def test_reading_an_open_ledger_mentions_its_unconfirmed_entries(cluster):
-    with BlockingBookKeeper(cluster.uri) as client, client.create_ledger() as writer:
-        writer.add(b"one")
-        writer.add(b"two")
-        result = cluster.run("ledger", "read", str(writer.ledger_id), "--raw")
-    assert (result.code, result.out, "may have more entries after 0" in result.err) == (0, "one\n", True)
+def test_a_read_of_truncated_records_is_partial(cluster):
+    with BlockingLogNamespace(cluster.uri) as logs, logs.writer("cut") as writer:
+        writer.write_many([b"one", b"two", b"three"])
+    cluster.done("log truncate cut --before 1,0,2 --confirm cut")
+    result = log(cluster, "read cut --from 1,0,1 --raw")
+    assert (result.code, result.out) == (ExitCode.PARTIAL, "three\n")
+    assert log(cluster, "read cut").code == ExitCode.DONE
+
+
+def test_a_subscriber_commits_the_records_before_an_unconfirmed_end(cluster):
+    with BlockingLogNamespace(cluster.uri) as logs, logs.writer("mixed") as writer:
+        writer.write(b"one")
+    killed_stream_writer(cluster, "mixed")
+    for expected in "one\n", "":
+        result = log(cluster, "read mixed --subscriber me --raw")
+        assert (result.code, result.out) == (ExitCode.PARTIAL, expected)

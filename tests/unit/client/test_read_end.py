@@ -5,12 +5,14 @@ from contextlib import suppress
 
 import pytest
 
+from bkctl.client import ClientSettings
 from bkctl.errors import NoSuchLedgerOnMetadataServerError, UnconfirmedEndError
 from tests.unit.client.fake_cluster import payloads
 
 pytestmark = pytest.mark.instant
 
-MUTE = {"explicit_lac_interval_ms": 0}  # such an idle writer resembles a dead one
+# The writers of the fake cluster send no explicit LAC, so an idle one resembles a dead one.
+DEFAULT = {"explicit_lac_interval_ms": ClientSettings().explicit_lac_interval_ms}
 
 
 async def read_into(found, reader, first=0):
@@ -20,7 +22,7 @@ async def read_into(found, reader, first=0):
 
 
 async def test_the_confirmed_entries_are_followed_by_an_error(cluster):
-    async with cluster.client(**MUTE) as client:
+    async with cluster.client() as client:
         writer = await client.create_ledger()
         await writer.append_many(payloads(3))
         await writer.append_many(payloads(4, 3))
@@ -36,7 +38,7 @@ async def test_the_confirmed_entries_are_followed_by_an_error(cluster):
 @pytest.mark.parametrize("follows", [False, True])
 @pytest.mark.parametrize("event", ["add", "explicit LAC", "close", "recovery"])
 async def test_a_snapshot_includes_what_is_confirmed_while_it_waits(cluster, event, follows):
-    async with cluster.client(**MUTE) as client:
+    async with cluster.client() as client:
         writer = await client.create_ledger()
         await writer.append_many(payloads(5))
         reader = await client.open_ledger_no_recovery(writer.ledger_id, follows=follows)
@@ -55,7 +57,7 @@ async def test_a_snapshot_includes_what_is_confirmed_while_it_waits(cluster, eve
 
 
 async def test_a_snapshot_does_not_chase_a_busy_writer(cluster):
-    async with cluster.client(**MUTE) as client:
+    async with cluster.client() as client:
         writer = await client.create_ledger()
 
         async def write():
@@ -74,7 +76,7 @@ async def test_a_snapshot_does_not_chase_a_busy_writer(cluster):
 
 
 async def test_entries_after_a_gap_were_not_acknowledged(cluster):
-    async with cluster.client(**MUTE) as client:
+    async with cluster.client() as client:
         writer = await client.create_ledger()
         await writer.append_many(payloads(3))
         for bookie in cluster.bookies.values():
@@ -84,7 +86,7 @@ async def test_entries_after_a_gap_were_not_acknowledged(cluster):
 
 
 async def test_a_reader_without_a_watch_notices_the_close_or_the_deletion(cluster):
-    async with cluster.client(**MUTE) as client:
+    async with cluster.client() as client:
         writer = await client.create_ledger()
         await writer.append_many(payloads(3))
         readers = [await client.open_ledger_no_recovery(writer.ledger_id) for _ in range(2)]
@@ -95,3 +97,35 @@ async def test_a_reader_without_a_watch_notices_the_close_or_the_deletion(cluste
         await client.delete_ledger(writer.ledger_id)
         with pytest.raises(NoSuchLedgerOnMetadataServerError):
             await readers[1].read_end(0)
+
+
+@pytest.mark.parametrize("pause_s", [0, 0.3, 0.7, 1.2, 100])
+async def test_a_snapshot_of_an_idle_writer_with_default_settings_is_complete(cluster, loops, pause_s):
+    async with cluster.client(**DEFAULT) as client:
+        writer = await client.create_ledger()
+        for count in range(1, 6):
+            await writer.append_many(payloads(1, count - 1))
+            reader = await client.open_ledger_no_recovery(writer.ledger_id)
+            assert await read_into([], reader) == payloads(count)
+            await asyncio.sleep(pause_s)
+
+
+async def test_a_busy_writer_sends_no_explicit_lac(cluster):
+    async with cluster.client(**DEFAULT) as client:
+        writer = await client.create_ledger()
+        for _ in range(30):
+            await writer.append(b"entry")
+            await asyncio.sleep(0.3)
+        assert not any(bookie.explicit_lacs for bookie in cluster.bookies.values())
+
+
+async def test_a_tail_fails_if_a_deletion_leaves_confirmed_entries_unread(cluster):
+    async with cluster.client() as client:
+        writer = await client.create_ledger()
+        await writer.append_many(payloads(3))
+        await writer.wait_visible()
+        reader = await client.open_ledger_no_recovery(writer.ledger_id)
+        await client.delete_ledger(writer.ledger_id)
+        await asyncio.sleep(1)
+        with pytest.raises(NoSuchLedgerOnMetadataServerError, match="before its entry 0"):
+            await anext(reader.tail())

@@ -15,6 +15,7 @@ from bkctl.errors import (
     NotFoundError,
     RecordsGoneError,
     StreamTakenError,
+    UnconfirmedEndError,
 )
 from bkctl.formats.dlsn import Dlsn
 from bkctl.formats.log_record import CONTROL, PAYLOAD_BYTES_MAX, Codec, open_entry
@@ -245,8 +246,8 @@ def test_a_reader_gets_what_was_written_until_a_ledger_was_closed(monkeypatch: p
         await writer.write(b"a")
         await asyncio.sleep(1)
 
-        async def slow(self: SimReader, first: int) -> AsyncIterator[Entry]:
-            async for entry in entries(self, first):
+        async def slow(self: SimReader, *ids: int) -> AsyncIterator[Entry]:
+            async for entry in entries(self, *ids):
                 yield entry
             if not self.closed:
                 await writer.write(b"b")
@@ -452,7 +453,7 @@ async def test_a_defect_in_a_callback_fails_the_writer(logs: LogNamespace, step:
 
 
 @played
-async def test_the_count_includes_an_open_segment_and_is_unknown_until_a_record_is_confirmed(logs):
+async def test_the_count_includes_an_open_segment_and_fails_while_a_record_is_unconfirmed(logs):
     async def count(name):
         return await logs.positions(name).count(await logs.store.segments(name))
 
@@ -464,6 +465,9 @@ async def test_the_count_includes_an_open_segment_and_is_unknown_until_a_record_
     abandoned = await logs.writer("abandoned", options=WriterOptions(visible_after_ms=60_000))
     assert await count("abandoned") == 0
     await abandoned.append_many([b"a", b"b"])
-    assert await count("abandoned") is None
+    for lookup in count("abandoned"), logs.positions("abandoned").last():
+        with pytest.raises(UnconfirmedEndError, match="from 1,0,0 on"):
+            await lookup
+    assert await logs.positions("abandoned").last(visible=True) is None
     await abandoned.abandon()
     assert await count("abandoned") == 2

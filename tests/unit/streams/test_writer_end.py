@@ -13,6 +13,7 @@ from bkctl.errors import (
     ConflictError,
     MetadataUnreachableError,
     StreamTakenError,
+    UnconfirmedEndError,
 )
 from bkctl.formats.log_binding import Binding
 from bkctl.metadata.api import SessionState
@@ -98,8 +99,8 @@ async def test_a_wait_for_visibility_fails_with_its_records():
         assert list(map(type, results)) == [StreamTakenError] * 2
 
 
-@pytest.mark.parametrize(("delay_s", "expected"), [(0.02, [b"one"]), (60, [])])
-async def test_a_new_reader_waits_briefly_for_the_only_bookie_with_the_lac(delay_s, expected):
+@pytest.mark.parametrize("delay_s", [0.02, 60])
+async def test_a_new_reader_gets_the_last_record_if_the_only_bookie_with_the_lac_is_slow(delay_s):
     read_lac = FakeChannel.read_lac
 
     async def informed_bookie_is_last(channel, ledger_id):
@@ -111,7 +112,7 @@ async def test_a_new_reader_waits_briefly_for_the_only_bookie_with_the_lac(delay
         await writer.write(b"one")
         await asyncio.sleep(0.005)
         with patch.object(FakeChannel, "read_lac", informed_bookie_is_last):
-            assert await read(logs) == expected
+            assert await read(logs) == [b"one"]
 
 
 async def test_a_generator_may_reuse_its_buffer():
@@ -144,7 +145,11 @@ async def test_an_interrupted_writer_leaves_its_records_durably_visible(ending):
             await (writer.abandon() if ending == "abandon" else logs.close())
         assert isinstance(in_flight.exception(), ClientClosedError)
         forget_explicit_lacs(cluster)
-        assert await read(other) == [b"one"]
+        async with await other.reader("s") as reader:
+            records = aiter(reader)
+            assert (await anext(records)).payload == b"one"
+            with pytest.raises(UnconfirmedEndError):  # the record in flight may have been acknowledged
+                await anext(records)
         await (await other.writer("s", wait_ms=0)).close()
         assert not [f async for *_, found in check_stream(other.store, other.client, "s", b"") for f in found]
 

@@ -32,7 +32,9 @@ from bkctl.errors import (
     EntryGivenUpError,
     NoSuchEntryError,
     NoSuchLedgerError,
+    NoSuchLedgerOnMetadataServerError,
     ReadError,
+    UnconfirmedEndError,
 )
 from bkctl.formats.loss_record import LossRecord
 from bkctl.operations.ledgers.framing import Framing
@@ -44,7 +46,6 @@ if TYPE_CHECKING:
     from bkctl.client.bookkeeper import BookKeeper
     from bkctl.client.reader import LedgerReader
 
-_BUSY_S = 0.25  # a writer that adds nothing for this long counts as idle
 _UNCONFIRMED_AT_ONCE = 8  # their sizes are unknown
 
 RangeArgument = Annotated[
@@ -92,13 +93,18 @@ def read(
     `bkctl ledger read 42:0-99 -o jsonl`
     `bkctl ledger read 42 --raw > entries.txt`
 
-    An open ledger is read up to its last add confirmed. With --unconfirmed, each row has a field `confirmed`.
+    Of an open ledger, it prints a snapshot with every entry that was acknowledged when the command began. If
+    necessary, it waits 3 s for the writer to confirm them. With --unconfirmed, each row has a field
+    `confirmed`.
 
     The output is a table on a terminal, and otherwise JSON lines with `payload` (text) or `payload_hex`.
     `--raw` prints exactly the bytes that `bkctl ledger write` read with the same `--entry-per`.
 
     With --decode pulsar, each message has a row with its key and properties, including the messages of a
     batch. Encrypted messages are not decoded, which `error` reports.
+
+    Exit code 9: acknowledged entries may be left out, because their writer has not confirmed them; or an
+    entry was not decoded.
     """
     sink = _sink_factory(raw, entry_per, hexadecimal, decode, marked=unconfirmed)
     wanted = parse_ledger_range(ledger)
@@ -186,37 +192,27 @@ async def _read(
             why := LossRecord.of(reader.metadata).explain_end(end)
         ):
             note(f"ledger {wanted.ledger_id}: {why}")
-        last = end if wanted.last is None else wanted.last
         if unconfirmed:
             await _print_with_unconfirmed(reader, wanted, sink, end_known=end_known)
             return
-        if last > end:
-            raise NoSuchEntryError(
-                f"ledger {wanted.ledger_id} has no confirmed entry {last}; the last one is {end}"
-            )
-        if wanted.first > end and not reader.metadata.closed:
-            note(
-                f"ledger {wanted.ledger_id} is not closed, and has no confirmed entry {wanted.first};"
-                " --unconfirmed also reads entries after the last add confirmed"
-            )
-        await print_entries(reader, wanted.first, last, sink)
-        if wanted.last is None and wanted.first <= end and not reader.closed and not sink.full:
-            await _note_unconfirmed_entries(client, reader, password, end)
+        if wanted.last is not None and wanted.last > end:
+            with _suggest_unconfirmed():
+                end = await reader.read_end()
+            if wanted.last > end:
+                raise NoSuchEntryError(
+                    f"ledger {wanted.ledger_id} has no confirmed entry {wanted.last}; the last one is {end}"
+                )
+        with _suggest_unconfirmed():
+            await print_entries(reader, wanted.first, wanted.last, sink)
 
 
-async def _note_unconfirmed_entries(
-    client: "BookKeeper", reader: "LedgerReader", password: bytes | None, last: int
-) -> None:
-    """Report stored entries after `last`, unless a busy writer is about to confirm them."""
-    from bkctl.client.read.unconfirmed import UnconfirmedEntries
-
-    with suppress(ReadError):  # too few bookies respond, so there may be more
-        if not await UnconfirmedEntries(client.pool, reader, password).stays_unconfirmed(last + 1, _BUSY_S):
-            return
-    note(
-        f"ledger {reader.ledger_id} is not closed, and may have more entries after {last} that its writer "
-        "has not confirmed; --unconfirmed also reads those"
-    )
+@contextmanager
+def _suggest_unconfirmed() -> Iterator[None]:
+    try:
+        yield
+    except UnconfirmedEndError as error:
+        error.add_note("--unconfirmed reads such entries without a recovery")
+        raise
 
 
 async def _open_without_lac(
@@ -269,20 +265,25 @@ async def _print_with_unconfirmed(
     except DataUnknownError, BookieHandleNotAvailableError:
         if wanted.last is not None or end_known or next_id == wanted.first:
             raise
-        note(
+        sink.end()
+        raise UnconfirmedEndError(
             f"ledger {reader.ledger_id} may have entries after {next_id - 1} on bookies that are down or "
             f"have lost data; see '{Command('ledger diagnose', reader.ledger_id)}'"
-        )
+        ) from None
     sink.end()
 
 
-async def print_entries(reader: "LedgerReader", first: EntryId, last: EntryId, sink: Sink) -> None:
-    """Print the confirmed entries from `first` to `last`, which may be none, until the sink is full."""
-    await _print_range(reader, first, last, sink)
+async def print_entries(reader: "LedgerReader", first: EntryId, last: EntryId | None, sink: Sink) -> None:
+    """Print the entries from `first` to `last` or to the end, which may be none, until the sink is full."""
+    try:
+        await _print_range(reader, first, last, sink)
+    except UnconfirmedEndError:
+        sink.end()
+        raise
     sink.end()
 
 
-async def _print_range(reader: "LedgerReader", first: EntryId, last: EntryId, sink: Sink) -> None:
+async def _print_range(reader: "LedgerReader", first: EntryId, last: EntryId | None, sink: Sink) -> None:
     next_id: int = first
     with suggest_ranges(reader.ledger_id, sink.flush):
         async with aclosing(reader.payloads(first, last)) as batches:
@@ -326,3 +327,5 @@ async def _tail(
                 if sink.full:
                     break
         sink.end()
+        if reader.deleted and not sink.full:
+            raise NoSuchLedgerOnMetadataServerError(f"ledger {ledger_id} was deleted before it was closed")

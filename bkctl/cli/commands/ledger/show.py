@@ -4,11 +4,14 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
+import typer
+
 from bkctl.cli.arguments import LedgerArguments
 from bkctl.cli.confirm import note
 from bkctl.cli.context import metadata_store, metadata_uri
 from bkctl.cli.description import Description, Highlighted, Listing, emit_descriptions, is_described
 from bkctl.cli.event_loop import run
+from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.options import Output, global_options
 from bkctl.cli.render import Column, Row
 from bkctl.cli.rows.options import has_row_options
@@ -38,6 +41,7 @@ class _Found:
     errors: list[BkctlError] = field(default_factory=list)
     registered: frozenset[BookieId] | None = None
     lacs: "Mapping[LedgerId, CurrentLac]" = field(default_factory=dict)
+    unknown: str = ""  # what the bookies have not reported
 
 
 def show(ledgers: LedgerArguments) -> None:
@@ -50,7 +54,7 @@ def show(ledgers: LedgerArguments) -> None:
     A terminal, `-o wide` and the data formats also show the unavailable bookies, and the last add confirmed
     (LAC) of a ledger that is not closed. Reading that from its bookies does not disturb the writer.
 
-    Exit code 9: some ledgers could not be read.
+    Exit code 9: some ledgers could not be read, or too few bookies reported a LAC that is shown.
     """
     ledger_ids = listed_ledgers(ledgers, "LedgerList")
     is_short = global_options().output in (None, Output.TABLE, Output.NAME) and not has_row_options()
@@ -60,6 +64,9 @@ def show(ledgers: LedgerArguments) -> None:
         rows = [{**row, **_bookie_values(row, found)} for row in found.rows]
         emit_descriptions(kind, rows, _COLUMNS, lambda row: _describe(row, found))
     exit_if_failed(found.errors, len(ledger_ids), map(str, found.errors))
+    if found.unknown:
+        note(found.unknown)
+        raise typer.Exit(ExitCode.PARTIAL)
 
 
 async def _read(uri: str, ledger_ids: Sequence[LedgerId], *, with_bookies: bool) -> _Found:
@@ -107,7 +114,9 @@ async def _read_bookies(
             async with client_over(store) as client:
                 found.lacs = await read_current_lacs(client, unclosed, _LAC_TIMEOUT_S)
     except BkctlError as error:
-        note(f"cannot check the bookies: {error}")
+        found.unknown = f"cannot check the bookies: {error}"
+    if count := sum(not current.is_complete for current in found.lacs.values()):
+        found.unknown = f"too few bookies reported the LAC of {count_of(count, 'ledger')}"
 
 
 def _bookie_values(row: Row, found: _Found) -> Row:

@@ -116,12 +116,13 @@ def verify(
     length with the other replicas. A bad replica is `missing`, `digest` (corrupt), `differs` or
     `unreachable`. Consecutive missing or unreachable replicas share one line. DUMMY ledgers have no digest,
     so their replicas are only compared. The check changes nothing and disturbs no writer. In a ledger that is
-    not closed, it covers the entries up to the last add confirmed. A ledger that cannot be checked does not
-    stop the others. Replicas of entries whose loss an operator has accepted are listed as `given_up`, and do
-    not count as bad.
+    not closed, it also covers the stored entries after the last add confirmed. If those lack replicas, the
+    ledger counts as partly checked until it is recovered. A ledger that cannot be checked does not stop the
+    others. Replicas of entries whose loss an operator has accepted are listed as `given_up`, and do not count
+    as bad.
 
-    Exit code 7: there are bad replicas; else 9: replicas or ledgers could not be checked; 3: the only ledger
-    named, or a bookie of --bookie, does not exist.
+    Exit code 7: there are bad replicas; else 9: replicas, entries or ledgers could not be checked; 3: the
+    only ledger named, or a bookie of --bookie, does not exist.
     """
     from bkctl.inspection.verify import VerificationScope, VerificationState
 

@@ -11,7 +11,12 @@ import typer
 from bkctl.cli import confirm
 from bkctl.cli.app import CommandGroup
 from bkctl.cli.commands.log.checks import check_creation, check_stream_names, require_no_writer
-from bkctl.cli.commands.log.end_check import lookup_max_s, response_limit_s, warn_if_unconfirmed
+from bkctl.cli.commands.log.end_check import (
+    lookup_max_s,
+    report_unconfirmed,
+    response_limit_s,
+    warn_if_unconfirmed,
+)
 from bkctl.cli.commands.log.namespace import (
     NamespaceOption,
     StreamArgument,
@@ -28,11 +33,12 @@ from bkctl.cli.context import metadata_tree, metadata_uri_to_change
 from bkctl.cli.description import emit_sentences
 from bkctl.cli.dry_run import precondition
 from bkctl.cli.event_loop import run
+from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.next_steps import UNDELETE_ADVICE
 from bkctl.cli.options import global_options, is_dry_run
 from bkctl.cli.render import Column, Row, RowWriter, emit
 from bkctl.cli.traits import Traits
-from bkctl.errors import BadInputError, BkctlError, CorruptDataError
+from bkctl.errors import BadInputError, BkctlError, CorruptDataError, UnconfirmedEndError
 from bkctl.runtime.tasks import map_concurrently
 from bkctl.runtime.timestamps import iso_time
 
@@ -162,14 +168,17 @@ def list_streams(
     `bkctl log list`
     `bkctl log list --names`
 
-    RECORDS includes the confirmed records of an open segment. It has no value if the bookies do not tell
-    their number, or if the stream may have only unconfirmed ones.
+    RECORDS has no value if the bookies do not report the records of an open segment, or if its writer has
+    not confirmed the last ones.
+
+    Exit code 9: a stream could not be read or counted.
     """
     if names:
         found = run(_names(namespace, directory.strip("/")))
         emit("LogNameList", ({"stream": name} for name in found), [Column("stream")])
         return
-    run(_list(namespace, directory.strip("/")))
+    if not run(_list(namespace, directory.strip("/"))):
+        raise typer.Exit(ExitCode.PARTIAL)
 
 
 @app.command("show")
@@ -178,13 +187,13 @@ def show(stream: StreamArgument, namespace: NamespaceOption = None) -> None:
 
     `bkctl log show orders`
     `bkctl log show orders -o json`
+
+    Exit code 9: the open segment may end with records that its writer has not confirmed.
     """
-    emit(
-        "LogSegmentList",
-        run(_show(namespace, stream)),
-        _SEGMENT_COLUMNS,
-        empty=f"stream {stream} has no segments",
-    )
+    rows = run(_show(namespace, stream))
+    emit("LogSegmentList", rows, _SEGMENT_COLUMNS, empty=f"stream {stream} has no segments")
+    if any(row["end_unconfirmed"] is not False for row in rows):
+        raise typer.Exit(ExitCode.PARTIAL)
 
 
 @app.command("delete")
@@ -280,7 +289,9 @@ async def _names(namespace: str | None, directory: str) -> list[str]:
         return await logs.store.names(directory)
 
 
-async def _list(namespace: str | None, directory: str) -> None:
+async def _list(namespace: str | None, directory: str) -> bool:
+    """Print the streams, and return whether all of them could be read and counted."""
+    is_complete = True
     rows = RowWriter("LogList", _STREAM_COLUMNS, global_options(), stream=sys.stdout, empty="no streams")
     names_only = rows.needs_only("stream")
     from_metadata = [column.key for column in _STREAM_COLUMNS if column.key not in ("records", "error")]
@@ -293,10 +304,13 @@ async def _list(namespace: str | None, directory: str) -> None:
                 row_of = partial(_stream_row, logs, namespace, counter=counter)
                 for some in batched(names, STREAMS_AT_ONCE):
                     if not rows.full:
-                        rows.write(await map_concurrently(row_of, some, STREAMS_AT_ONCE))
+                        found = await map_concurrently(row_of, some, STREAMS_AT_ONCE)
+                        is_complete &= all(row["error"] is None for row in found)
+                        rows.write(found)
             if rows.full:
                 break
     rows.end()
+    return is_complete
 
 
 async def _stream_row(
@@ -320,10 +334,12 @@ async def _stream_row(
     elif writer is not None:
         state = "written"
     if counter is not None:
-        row["records"], row["error"] = await counter.count(logs.positions(name), segments)
-        if row["error"] is None:
-            is_open = not all(segment.completed for segment in segments)
-            row["end_unconfirmed"] = is_open and await warn_if_unconfirmed(logs, namespace, name)
+        try:
+            row["records"], row["error"] = await counter.count(logs.positions(name), segments)
+            row["end_unconfirmed"] = None if row["error"] else False
+        except UnconfirmedEndError as error:
+            report_unconfirmed(error, namespace, name)
+            row |= {"error": "the last records are unconfirmed", "end_unconfirmed": True}
     oldest = first_retained(segments)
     return row | {
         "state": state,

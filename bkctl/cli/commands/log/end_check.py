@@ -1,4 +1,4 @@
-"""Warns that a stream may have more records than a command shows or counts."""
+"""Reports that a stream may have more records than a command shows or counts."""
 
 import math
 from typing import TYPE_CHECKING
@@ -42,17 +42,15 @@ async def warn_if_unconfirmed(
         return None
     if end is None:
         return False
-    cause = "its writer ended without confirming them; to get them"
-    if end.writer is not None:
-        cause = f"its writer {end.writer} has not confirmed them; if that writer has died"
-    note(
-        f"warning: stream {stream} may have more records from {end.position} on, because {cause}, run: "
-        f"{_recovery_command(namespace, stream)}",
-        despite_quiet=True,
-    )
+    note(f"warning: {end.describe(stream)}; {_recovery_advice(namespace, stream)}", despite_quiet=True)
     return True
 
 
-def _recovery_command(namespace: str | None, stream: str) -> Command:
+def report_unconfirmed(error: object, namespace: str | None, stream: str) -> None:
+    """Print an UnconfirmedEndError, for a command that continues and then exits with 9."""
+    note(f"{error}; {_recovery_advice(namespace, stream)}", despite_quiet=True)
+
+
+def _recovery_advice(namespace: str | None, stream: str) -> str:
     where = ("--namespace", namespace) if namespace else ()
-    return Command("log recover", *where, *literal(stream))
+    return f"if its writer has ended, run: {Command('log recover', *where, *literal(stream))}"

@@ -8,7 +8,12 @@ import typer
 
 from bkctl.cli import confirm
 from bkctl.cli.commands.log.app import STREAMS_AT_ONCE, segment_row
-from bkctl.cli.commands.log.end_check import lookup_max_s, response_limit_s, warn_if_unconfirmed
+from bkctl.cli.commands.log.end_check import (
+    lookup_max_s,
+    report_unconfirmed,
+    response_limit_s,
+    warn_if_unconfirmed,
+)
 from bkctl.cli.commands.log.namespace import (
     NamespaceOption,
     StreamArgument,
@@ -25,7 +30,7 @@ from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.options import is_dry_run
 from bkctl.cli.render import Column, Row, emit
 from bkctl.cli.traits import Ignored, Traits
-from bkctl.errors import BadInputError, BkctlError, NotFoundError, PositionBeyondEndError
+from bkctl.errors import BadInputError, BkctlError, NotFoundError, PositionBeyondEndError, UnconfirmedEndError
 from bkctl.filters.quantities import parse_duration_ms
 from bkctl.formats import dlsn
 from bkctl.formats.dlsn import Dlsn
@@ -295,7 +300,8 @@ def lag(
     LOST is the number of records that were truncated before the subscriber read them; it is empty if that
     cannot be determined any more.
 
-    Exit code 10: with --max, a subscriber is further behind, is beyond the end, or has lost records.
+    Exit code 10: with --max, a subscriber is further behind, is beyond the end, or has lost records; else 9:
+    a lag is unknown, or may be too low because the last records are unconfirmed.
     """
     rows = run(_lag(namespace, streams or []))
     emit(
@@ -306,6 +312,8 @@ def lag(
     )
     if most is not None and any(row["lag"] is None or row["lag"] > most or row["lost"] != 0 for row in rows):
         raise typer.Exit(ExitCode.UNHEALTHY)
+    if any(row["end_unconfirmed"] or row["lag"] is None for row in rows):
+        raise typer.Exit(ExitCode.PARTIAL)
 
 
 async def _lag(namespace: str | None, streams: list[str]) -> list[Row]:
@@ -326,16 +334,23 @@ async def _lags(logs: "LogNamespace", namespace: str | None, stream: str) -> lis
     if not found:
         return []
     positions = logs.positions(stream)
-    last, segments = await together(positions.last(), logs.store.segments(stream))
+    unconfirmed = False
+    try:
+        last, segments = await together(positions.last(), logs.store.segments(stream))
+    except UnconfirmedEndError as error:
+        report_unconfirmed(error, namespace, stream)
+        unconfirmed = True
+        last, segments = await together(positions.last(visible=True), logs.store.segments(stream))
 
     async def lag_of(subscriber: "Subscriber") -> int | None:
+        if subscriber in beyond:
+            return None
         if last is None or subscriber.position >= last.dlsn:
-            return None if subscriber in beyond else 0
+            return 0
         return await positions.count_after(subscriber.position, last)
 
     starts = [subscriber.position.following() for subscriber in found]
     losses = await count_until(positions, segments, starts, retained_from(segments), lookup_max_s())
-    unconfirmed = await warn_if_unconfirmed(logs, namespace, stream)
     beyond = await _warn_if_beyond_end(logs, stream, found)
     lags = await map_concurrently(lag_of, found, _SUBSCRIBERS_AT_ONCE)
     rows: list[Row] = []

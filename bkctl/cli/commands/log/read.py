@@ -1,6 +1,5 @@
 """`bkctl log read` and `tail`: print the records of a stream."""
 
-import sys
 from collections.abc import Sequence
 from contextlib import AsyncExitStack, aclosing, nullcontext
 from dataclasses import dataclass, replace
@@ -10,7 +9,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from bkctl.cli.arguments import Hex, Raw
-from bkctl.cli.commands.log.end_check import warn_if_unconfirmed
+from bkctl.cli.commands.log.end_check import report_unconfirmed, warn_if_unconfirmed
 from bkctl.cli.commands.log.namespace import (
     NamespaceOption,
     StreamArgument,
@@ -26,7 +25,7 @@ from bkctl.cli.rows.options import warn_if_held_back
 from bkctl.cli.shared.payload_columns import PAYLOAD_COLUMNS
 from bkctl.cli.shared.payload_sinks import EntryPer, PayloadRowSink, RawPayloadSink
 from bkctl.cli.traits import Ignored, Traits
-from bkctl.errors import BadInputError, NoClusterError, NotFoundError, RefusedError
+from bkctl.errors import BadInputError, NoClusterError, NotFoundError, RefusedError, UnconfirmedEndError
 from bkctl.filters.quantities import parse_since
 from bkctl.formats import dlsn
 from bkctl.operations.ledgers.framing import Framing
@@ -102,10 +101,11 @@ def read(
 
     The output is a table on a terminal, and otherwise JSON lines. --since is exact if transaction ids are
     timestamps in ms, as `bkctl log write` assigns them; otherwise reading starts with the segment of that
-    time. Records that are truncated before they are read are reported on stderr, and so are records that a
-    killed writer has left unconfirmed. A position beyond the end of the stream is an error.
+    time. Records that are truncated before they are read are reported on stderr. A position beyond the end of
+    the stream is an error.
 
-    Exit code 7: records were skipped that an operator has given up, or that the subscriber had not read.
+    Exit code 7: records were skipped that an operator has given up, or that the subscriber had not read; else
+    9: other requested records were truncated, or their writer has not confirmed them.
     """
     sink = _sink(raw, entry_per, hexadecimal)
     request = _Request(namespace, stream, _start(first, txid, since), subscriber, no_commit)
@@ -146,7 +146,8 @@ def tail(
     `bkctl log tail -f orders -n 0 --raw`
     `bkctl log tail -F orders --subscriber billing`
 
-    If records are truncated before they are read, the command reports the gap and continues.
+    If records are truncated before they are read, the command reports the gap and continues. The exit codes
+    are those of `bkctl log read`.
     """
     from bkctl.streams.start import Last
 
@@ -269,11 +270,13 @@ async def _read(request: _Request, sink: _Sink) -> None:
             nullcontext() if subscription is None else subscription.committing(),
             supervised(check) if request.follows else nullcontext(),
         ):
-            is_at_end = await _print_records(reader, sink, subscription, follows=request.follows)
-        if is_at_end:
-            await warn_if_unconfirmed(logs, request.namespace, request.stream)
+            unconfirmed = await _print_records(reader, sink, subscription, follows=request.follows)
+    if unconfirmed is not None:
+        report_unconfirmed(unconfirmed, request.namespace, request.stream)
     if any(request.subscriber_id is not None or isinstance(gap, GivenUpGap) for gap in reader.gaps):
         raise typer.Exit(ExitCode.INTEGRITY)
+    if unconfirmed is not None or reader.gaps:
+        raise typer.Exit(ExitCode.PARTIAL)
 
 
 async def _check_when_idle(logs: "LogNamespace", request: _Request, reader: "LogReader") -> None:
@@ -343,37 +346,39 @@ async def _subscribe(logs: "LogNamespace", request: _Request, reader: "LogReader
 
 async def _print_records(
     reader: "LogReader", sink: _Sink, subscription: "Subscription | None", *, follows: bool
-) -> bool:
-    """Print the records, and return whether the end was reached before --limit."""
+) -> UnconfirmedEndError | None:
+    """Print the records, and return the error if they end before unconfirmed ones."""
     # The sink applies --limit too, but a subscriber must know which record was printed last.
     left = None if subscription is None else global_options().limit
-    last, is_at_end = None, False
-    async with aclosing(reader.batches()) as batches:
-        async for batch in batches:
-            records = batch if left is None else batch[:left]
-            if subscription is not None:
-                await subscription.wait_for_turn()
-            sink.write(records, [record.payload for record in records])
-            last = records[-1].dlsn if records else last
-            if follows or (subscription is not None and not sink.is_document):
-                sink.flush()
+    last, unconfirmed = None, None
+    try:
+        async with aclosing(reader.batches()) as batches:
+            async for batch in batches:
+                records = batch if left is None else batch[:left]
                 if subscription is not None:
-                    subscription.flushed = last
-            left = None if left is None else left - len(records)
-            if sink.full or left == 0:
-                break
-        else:
-            is_at_end = True
-            if reader.gaps:  # a gap at the end is reported only once
-                last = reader.position
+                    await subscription.wait_for_turn()
+                sink.write(records, [record.payload for record in records])
+                last = records[-1].dlsn if records else last
+                if follows or (subscription is not None and not sink.is_document):
+                    sink.flush()
+                    if subscription is not None:
+                        subscription.flushed = last
+                left = None if left is None else left - len(records)
+                if sink.full or left == 0:
+                    break
+            else:
+                if reader.gaps:  # a gap at the end is reported only once
+                    last = reader.position
+    except UnconfirmedEndError as error:
+        unconfirmed = error
     if subscription is not None and isinstance(sink, _RowSink) and sink.query_omits_rows():
         raise _skipping_error("--query")
     sink.end()
     if subscription is not None and last is not None:
         subscription.flushed = last
-    return is_at_end
+    return unconfirmed
 
 
 def _report_gap(gap: "Gap") -> None:
     """Report a gap even with --quiet, because the output is incomplete."""
-    sys.stderr.write(f"{gap.describe()}; continuing at {gap.before}\n")
+    note(f"{gap.describe()}; continuing at {gap.before}", despite_quiet=True)

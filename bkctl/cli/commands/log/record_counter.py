@@ -4,7 +4,7 @@ import math
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
-from bkctl.errors import BkctlError
+from bkctl.errors import BkctlError, UnconfirmedEndError
 from bkctl.streams.lookup_timeout import lookup_timeout
 
 if TYPE_CHECKING:
@@ -25,12 +25,17 @@ class RecordCounter:
     async def count(
         self, positions: "Positions", segments: "Sequence[LogSegment]"
     ) -> tuple[int | None, str | None]:
-        """Return the number of records, and the error that prevented the count."""
+        """Return the number of records, and the error that prevented the count.
+
+        Raises UnconfirmedEndError if acknowledged records may be missing from the number.
+        """
         if self._has_timed_out and not all(segment.completed for segment in segments):
             return None, _NO_RESPONSE
         try:
             async with lookup_timeout(positions.client, self._timeout_s, self._max_s):
                 return await positions.count(segments), None
+        except UnconfirmedEndError:
+            raise
         except BkctlError as error:
             return None, str(error)
         except TimeoutError:

@@ -228,7 +228,7 @@ def readledger(
     run(_read(uri, ledger_id, EntryId(first), last, print_range, recover=recover), busy=True)
 
 
-_PrintRange = Callable[["LedgerReader", EntryId, EntryId], Awaitable[None]]
+_PrintRange = Callable[["LedgerReader", EntryId, EntryId | None], Awaitable[None]]
 
 
 class _TextPrinter:
@@ -239,7 +239,7 @@ class _TextPrinter:
         self._ledger_id = self._settings.ledger_id_text(ledger_id)
         self._body = body
 
-    async def print_range(self, reader: "LedgerReader", first: EntryId, last: EntryId) -> None:
+    async def print_range(self, reader: "LedgerReader", first: EntryId, last: EntryId | None) -> None:
         with suggest_ranges(reader.ledger_id, sys.stdout.flush):
             async with aclosing(reader.batches(first, last)) as batches:
                 async for entries in batches:
@@ -255,7 +255,7 @@ class _TextPrinter:
 async def _read(
     uri: str, ledger_id: LedgerId, first: EntryId, last: int, print_range: _PrintRange, *, recover: bool
 ) -> None:
-    """Read up to the last confirmed entry, even if `last` is higher."""
+    """Read up to the end of the ledger, even if `last` is higher."""
     from bkctl.client.reachability import require_bookies
     from bkctl.operations.ledgers.reading import open_reader
 
@@ -264,8 +264,11 @@ async def _read(
             await require_bookies(client)
             await client.recover_ledger(ledger_id)
         reader = await open_reader(client, ledger_id, None)
-        end = reader.last_add_confirmed
-        await print_range(reader, first, end if last < 0 else EntryId(min(last, end)))
+        if last < 0:
+            await print_range(reader, first, None)
+        else:
+            end = reader.last_add_confirmed if last <= reader.last_add_confirmed else await reader.read_end()
+            await print_range(reader, first, EntryId(min(last, end)))
 
 
 COMMANDS = {command.__name__: command for command in (listledgers, ledgermetadata, readledger)}
