@@ -7,6 +7,7 @@ Invariants:
    stays.
 3. Each ledger is checked, recorded and deleted at one version. Ledgers do not wait for each other, except
    that their records share a sync.
+4. A ledger that a stream or a Pulsar topic in this store still uses is planned only with `accept_loss`.
 """
 
 import asyncio
@@ -24,6 +25,8 @@ from bkctl.errors import (
     CorruptDataError,
     IncorrectParameterError,
     MetadataSerializationError,
+    NotFoundError,
+    RefusedError,
 )
 from bkctl.formats import ledger_metadata
 from bkctl.metadata.api import ITEMS_AT_ONCE, Node
@@ -34,6 +37,7 @@ from bkctl.operations.ledgers.impact import LedgerImpact, measure_impact
 from bkctl.operations.metadata.identity import require_instance_id
 from bkctl.operations.metadata.recording import undo_scope
 from bkctl.operations.progress import ProgressCallback, notify, report_step
+from bkctl.pulsar.owners import Owner, owner_of
 from bkctl.runtime.advice import Command, literal
 from bkctl.runtime.tasks import for_each, together
 from bkctl.streams.owners import describe_streams
@@ -41,6 +45,8 @@ from bkctl.types import LedgerId, LedgerMetadata
 
 if TYPE_CHECKING:
     from bkctl.metadata.store import MetadataStore
+
+_OVERRIDE = "add --accept-loss to 'ledger delete'"
 
 
 @dataclass(frozen=True, slots=True)
@@ -76,35 +82,70 @@ class LedgerDeletionResult:
 
 
 async def plan_deletion(
-    store: "MetadataStore", targets: Iterable[int | str], progress: ProgressCallback | None
+    store: "MetadataStore",
+    targets: Iterable[int | str],
+    progress: ProgressCallback | None,
+    *,
+    accept_loss: bool = False,
 ) -> LedgerDeletionPlan:
-    """Read the ledgers, and warn if any of them is a segment of a stream."""
+    """Read the ledgers. Raises RefusedError if one is still in use, unless `accept_loss` is set."""
     unique = tuple(dict.fromkeys(map(_valid_target, targets)))
     created_ms: dict[LedgerId, int | None] = {}
     corrupt: list[LedgerId] = []
+    of_pulsar: dict[LedgerId, Owner] = {}
 
     def remember(ledger_id: LedgerId, found: LedgerMetadata | MetadataSerializationError) -> None:
         created_ms[ledger_id] = found.created_ms if isinstance(found, LedgerMetadata) else None
         if isinstance(found, MetadataSerializationError):
             corrupt.append(ledger_id)
+        elif owner := owner_of(found.custom_metadata):
+            of_pulsar[ledger_id] = owner
 
     ledger_ids = [each for each in unique if not isinstance(each, str)]
     instance_id, impact = await together(store.instance_id(), measure_impact(store, ledger_ids, remember))
-    if segments := [owner for owner in impact.streams.values() if owner.segment is not None]:
-        first = segments[0]
-        truncate = Command(
-            "log truncate --older-than AGE --namespace", first.namespace, *literal(first.stream)
-        )
-        notify(
-            progress,
-            f"warning: this deletes records of {describe_streams(segments)}, and readers will fail at the "
-            f"missing segment; to remove old records, use '{truncate}'",
-        )
+    if not accept_loss:
+        _reject_segments(impact)
+        if of_pulsar:
+            await _reject_referenced(store, of_pulsar)
     for ledger_id in corrupt:
         notify(
             progress, f"warning: the metadata of ledger {ledger_id} is corrupt, so its contents are unknown"
         )
     return LedgerDeletionPlan(unique, impact, created_ms, instance_id, tuple(corrupt))
+
+
+def _reject_segments(impact: LedgerImpact) -> None:
+    if segments := [owner for owner in impact.streams.values() if owner.segment is not None]:
+        first = segments[0]
+        truncate = Command(
+            "log truncate --older-than AGE --namespace", first.namespace, *literal(first.stream)
+        )
+        raise RefusedError(
+            f"nothing was deleted, because readers of {describe_streams(segments)} would fail at the missing"
+            f" segment; to remove old records, use '{truncate}', or else {_OVERRIDE}"
+        )
+
+
+async def _reject_referenced(store: "MetadataStore", owners: Mapping[LedgerId, Owner]) -> None:
+    """Raise RefusedError if Pulsar's metadata in this store references one of the ledgers."""
+    from bkctl.pulsar.catalogue import Catalogue
+    from bkctl.pulsar.reference_check import ReferenceChecker
+
+    async def no_positions(_ledger_id: int) -> tuple[()]:  # a deletion must work without the bookies
+        return ()
+
+    async def check(ledger_id: LedgerId) -> None:
+        if await checker.is_referenced(owners[ledger_id], ledger_id):
+            raise RefusedError(
+                f"nothing was deleted, because {owners[ledger_id].text} still uses ledger {ledger_id}; let"
+                f" the broker delete it, or else {_OVERRIDE}"
+            )
+
+    try:
+        checker = ReferenceChecker(await Catalogue.find(store.tree, store.root), no_positions)
+    except NotFoundError:  # the brokers use another store
+        return
+    await for_each(check, owners, ITEMS_AT_ONCE)
 
 
 def _valid_target(target: int | str) -> LedgerId | str:
