@@ -26,9 +26,13 @@ if TYPE_CHECKING:
 class BackupOperations(AdminBase):
     """Operations that save, verify and restore metadata."""
 
-    @changing(succeeded=unless_raised, changes_cluster=changes_only_files)
+    @changing(succeeded=lambda result: not result.omissions, changes_cluster=changes_only_files)
     async def backup_metadata(
-        self, destination: FilePath | BinaryIO, *, progress: ProgressCallback | None = None
+        self,
+        destination: FilePath | BinaryIO,
+        *,
+        skip_unreadable: bool = False,
+        progress: ProgressCallback | None = None,
     ) -> "BackupResult":
         """Save all metadata of the cluster, including streams and their subscribers.
 
@@ -38,24 +42,30 @@ class BackupOperations(AdminBase):
         Args:
             destination: A new file, which gets this name once it is complete and synced; or a binary stream,
                 which stays open.
+            skip_unreadable: Nodes outside the cluster that may not be read contain none of its streams.
             progress: Receives progress events and warnings.
 
         Returns:
-            What the backup contains.
+            What the backup contains. It is incomplete if it has `omissions`.
 
         Raises:
             ConflictError: The file exists.
             BadInputError: The file cannot be created.
         """
-        from bkctl.operations.metadata.backup_file import save_backup
+        from bkctl.operations.metadata.backup_file import write_backup
 
-        store = self._store
-        return await save_backup(store.tree, store.uri, store.layout.manager, destination, progress)
+        source = (await self._live_backup())._replace(skips_unsearched=skip_unreadable)
+        return await write_backup(source, destination, progress)
 
     @checked(directory=not_empty(PATH))
-    @changing(succeeded=unless_raised, changes_cluster=changes_only_files)
+    @changing(succeeded=lambda result: not result.omissions, changes_cluster=changes_only_files)
     async def rotate_backups(
-        self, directory: FilePath, *, keep: int | None = None, progress: ProgressCallback | None = None
+        self,
+        directory: FilePath,
+        *,
+        keep: int | None = None,
+        skip_unreadable: bool = False,
+        progress: ProgressCallback | None = None,
     ) -> "BackupResult":
         """Save a backup under a generated name in a directory, verify it, and delete the oldest backups.
 
@@ -64,10 +74,11 @@ class BackupOperations(AdminBase):
         Args:
             directory: The directory. It is created if only its last component is missing.
             keep: The number of backups to keep, including the new one. By default, none is deleted.
+            skip_unreadable: Nodes outside the cluster that may not be read contain none of its streams.
             progress: Receives progress events and warnings.
 
         Returns:
-            What the backup contains, its file, and the deleted files.
+            What the backup contains, its file, and the deleted files. It is incomplete if it has `omissions`.
 
         Raises:
             BadInputError: `keep` is less than 1, or a file cannot be created or deleted.
@@ -76,7 +87,8 @@ class BackupOperations(AdminBase):
         """
         from bkctl.operations.metadata.backup_rotation import rotate_backups
 
-        return await rotate_backups(await self._live_backup(), Path(directory), keep, progress)
+        source = (await self._live_backup())._replace(skips_unsearched=skip_unreadable)
+        return await rotate_backups(source, Path(directory), keep, progress)
 
     async def preview_backup_rotation(
         self, directory: FilePath, *, keep: int | None = None, progress: ProgressCallback | None = None

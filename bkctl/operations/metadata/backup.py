@@ -31,7 +31,8 @@ from bkctl.streams.owners import segments_in
 class BackupSource(NamedTuple):
     """Provides the nodes of a backup file or a live cluster. Each call of `nodes` starts a new pass.
 
-    `unsearched` lists the nodes that could not be searched for namespaces, for lack of permission.
+    `unsearched` lists the nodes that could not be searched for namespaces, for lack of permission. With
+    `skips_unsearched`, the caller has declared that they contain none.
     `stream_ledgers` contains the ledgers of all log segments once `nodes` has yielded its first node. It is
     None for a file, in which the ledgers precede the streams. Only a live cluster has `shards`.
     """
@@ -41,6 +42,7 @@ class BackupSource(NamedTuple):
     unsearched: tuple[str, ...] = ()
     stream_ledgers: Container[int] | None = None
     shards: ShardCheck | None = None
+    skips_unsearched: bool = False
 
     async def nodes_at(self, root: str) -> AsyncIterator[StoredNode]:
         """Yield the nodes as they would be in a cluster at `root`."""

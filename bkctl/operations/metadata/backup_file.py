@@ -62,6 +62,7 @@ class BackupResult:
         unreadable_paths: The nodes that could not be searched for streams, for lack of permission.
         file: The new file, or None if the backup was written to a stream.
         deleted: The older backups that `rotate_backups` deleted.
+        omissions: Why the backup may lack metadata of the cluster. It is empty if the backup is complete.
     """
 
     instance_id: str | None
@@ -75,6 +76,7 @@ class BackupResult:
     unreadable_paths: tuple[str, ...]
     file: Path | None = None
     deleted: tuple[Path, ...] = ()
+    omissions: tuple[str, ...] = ()
 
 
 class BackupWriter:
@@ -157,6 +159,11 @@ async def write_backup(
     start_s, kinds = time.monotonic(), Counter[str]()
     root, manager, target = source.head.root, source.head.manager, path_or_stream(destination)
     segments, problems, streams = SegmentCheck(source.head, source.stream_ledgers), list[str](), 0
+    omissions = [
+        f"no permission to read {path}, so any streams below it are not in the backup"
+        for path in source.unsearched
+        if not source.skips_unsearched
+    ]
     writer = BackupWriter(destination, source.head)
     try:
         with report_step(progress, "nodes", None) as update:
@@ -171,14 +178,12 @@ async def write_backup(
                     update(writer.nodes, f"{writer.nodes:,} saved")
             update(writer.nodes, f"{writer.nodes:,} saved")
         if source.shards is not None and (older := await source.shards.problem()):
-            notify(progress, f"warning: {older} from this backup; keep the earlier backups")
+            omissions.append(f"{older} from this backup; keep the earlier backups")
         size = writer.finish()
     except BaseException:
         writer.abandon()
         raise
     warn_of_missing_ledgers(progress, problems)
-    for path in source.unsearched:
-        notify(progress, f"warning: no permission to read {path}; streams below it are not in the backup")
     return BackupResult(
         instance_id=source.head.instance_id,
         nodes=writer.nodes,
@@ -190,6 +195,7 @@ async def write_backup(
         missing_ledgers=tuple(problems),
         unreadable_paths=source.unsearched,
         file=target if isinstance(target, Path) else None,
+        omissions=tuple(omissions),
     )
 
 

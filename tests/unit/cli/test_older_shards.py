@@ -204,7 +204,7 @@ def test_a_backup_of_an_older_shard_displaces_no_other(bkctl, site, tmp_path):
     assert is_refused(bkctl(*rotate, "--dry-run"))
     assert list(directory.iterdir()) == before
     saved = bkctl("metadata", "backup", str(tmp_path / "rest.gz"))
-    assert (saved.code, ADVICE in saved.err) == (0, True)
+    assert (saved.code, ADVICE in saved.err) == (9, True)
     verified = bkctl("metadata", "verify", "-o", "json")
     assert (verified.code, ADVICE in verified.out) == (7, True)
 

@@ -114,7 +114,7 @@ def test_processes_do_not_act_on_a_missing_node_and_other_work_continues(bkctl, 
     site.start_and_stop("old")
     assert bkctl("ledger", "list").code == 0
     saved = bkctl("metadata", "backup", "rest.gz")
-    assert (saved.code, PROBLEM in saved.err) == (0, True)
+    assert (saved.code, PROBLEM in saved.err) == (9, True)
 
     assert bkctl("gc", "accept-store", "--yes").code == 0
     assert site.on_store(sweep_markers) == 1

@@ -7,7 +7,7 @@ import pytest
 
 from bkctl.operations import BookKeeperAdmin, DecommissionResult, audit
 from bkctl.operations.api import audited_call, base
-from bkctl.operations.api.declaration import unless_raised
+from bkctl.operations.api.declaration import changes_only_files, unless_raised
 from bkctl.operations.bookies import evacuation
 from tests.commands import states
 from tests.unit.cli.changing_fixtures import cluster
@@ -137,7 +137,9 @@ def test_every_method_that_judges_its_result_has_a_case():
     judging = {
         name
         for name, method in inspect.getmembers(BookKeeperAdmin)
-        if hasattr(method, "declaration") and method.declaration.succeeded is not unless_raised
+        if hasattr(method, "declaration")
+        and method.declaration.succeeded is not unless_raised
+        and method.declaration.changes_cluster is not changes_only_files  # the history omits these
     }
     assert judging == {case[0] for case in CASES}
 

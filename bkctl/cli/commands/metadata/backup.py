@@ -6,10 +6,11 @@ from typing import Annotated
 
 import typer
 
-from bkctl.cli.confirm import preview
+from bkctl.cli.confirm import note, preview
 from bkctl.cli.context import metadata_uri
 from bkctl.cli.description import emit_sentences
 from bkctl.cli.dry_run import check_cluster
+from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.options import is_dry_run
 from bkctl.cli.render import Column, Row
 from bkctl.cli.run_admin import run_admin
@@ -51,6 +52,10 @@ def backup(
             "--keep", min=1, help="With --to, keep this many backups, including the new one. Default: all."
         ),
     ] = None,
+    skip_unreadable: Annotated[
+        bool,
+        typer.Option("--skip-unreadable", help="Succeed even if other applications' nodes cannot be read."),
+    ] = False,
 ) -> None:
     """Save all metadata of the cluster, including streams and their subscribers.
 
@@ -68,6 +73,9 @@ def backup(
 
     --keep deletes older backups only after the new one is synced and verified, and only intact backups of
     this cluster that --to has named. Rename a backup to keep it.
+
+    Exit code 9: the backup was written, but may be incomplete, because the store is older than the bookies'
+    data, or because a node that may contain streams cannot be read.
     """
     if file is not None and directory is None and keep is None:
         uri, destination = metadata_uri(), sys.stdout.buffer if file == "-" else file
@@ -75,13 +83,21 @@ def backup(
         if is_dry_run() and file != "-":
             require_new_file(Path(file))
         preview(f"writes a backup of {uri} to {'standard output' if file == '-' else file}")
-        result = run_admin(uri, lambda admin, progress: admin.backup_metadata(destination, progress=progress))
+        result = run_admin(
+            uri,
+            lambda admin, progress: admin.backup_metadata(
+                destination, skip_unreadable=skip_unreadable, progress=progress
+            ),
+        )
     elif file is None and directory is not None:
         uri = metadata_uri()
         if is_dry_run():
             _preview_rotation(uri, directory, keep)
         result = run_admin(
-            uri, lambda admin, progress: admin.rotate_backups(directory, keep=keep, progress=progress)
+            uri,
+            lambda admin, progress: admin.rotate_backups(
+                directory, keep=keep, skip_unreadable=skip_unreadable, progress=progress
+            ),
         )
     else:
         raise BadInputError("specify either FILE, or --to DIR with an optional --keep N")
@@ -100,6 +116,12 @@ def backup(
     emit_sentences(
         "MetadataBackup", [row], [*_COLUMNS, deleted], _sentence, stream=sys.stderr if file == "-" else None
     )
+    for omission in result.omissions:
+        note(omission, despite_quiet=True)
+    if result.unreadable_paths and not skip_unreadable:
+        note("if those nodes belong to other applications, add --skip-unreadable")
+    if result.omissions:
+        raise typer.Exit(ExitCode.PARTIAL)
 
 
 def _preview_rotation(uri: str, directory: Path, keep: int | None) -> None:
