@@ -14,6 +14,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from bkctl.config.bookie import BookieSettings, all_directories
+from bkctl.config.default_directories import may_have_cookie
 from bkctl.errors import CorruptDataError
 from bkctl.formats import cookie as cookie_format
 
@@ -82,7 +83,7 @@ def find_unused(
     relative = tuple(name for name in listed if not os.path.isabs(name))
     owners = (_read_owner(Path(name)) for name in relative if own_only)
     other_id = next((owner for owner in owners if owner and not _is_same(owner, settings, bookie_id)), "")
-    if not relative or (not other_id and any(map(_may_have_cookie, relative))):
+    if not relative or (not other_id and any(map(may_have_cookie, relative))):
         return None
     here = Path.cwd()
     homes = (
@@ -93,18 +94,6 @@ def find_unused(
     launched = os.environ.get(HOME_VARIABLE)
     expected = bool(launched and Path(launched).resolve() == here)
     return UnusedDirectories(relative, here, next(homes, None), expected and not other_id, other_id)
-
-
-def _may_have_cookie(name: str) -> bool:
-    for version in (Path(name, "current", "VERSION"), Path(name, "VERSION")):  # the latter in old layouts
-        try:
-            version.stat()
-        except FileNotFoundError, NotADirectoryError:
-            continue
-        except OSError:  # a failed disk or a missing permission, which other checks report
-            pass
-        return True
-    return False
 
 
 def _possible_homes(settings: BookieSettings) -> Iterator[Path]:

@@ -93,12 +93,13 @@ def test_a_bookie_refuses_an_older_store_until_an_operator_accepts_it(tmp_path: 
         (status,) = done(uri, "gc", "run", "bookie-1", "--wait")["items"]
         assert (status["deleted_ledgers"], status["retained_ledgers"]) == (0, 2)
         assert done(uri, "gc", "release", "--all", "--dry-run")["items"][0]["ledger_ids"] == lost
-        assert b"warning" not in bkctl("gc", "release", "--all", "--dry-run", "-u", uri).stderr
         assert b"must keep its entries" in bkctl("ledger", "create", "--id", "1", "-u", uri).stderr
         asyncio.run(create_unchecked(uri, 1))
-        assert b"existing ledgers: 1\n" in bkctl("gc", "release", "--all", "--dry-run", "-u", uri).stderr
-        assert b"ledgers 0-1," in bkctl("gc", "release", "--all", "--yes", "-u", uri).stderr
-        assert done(uri, "gc", "release", "--all", "--confirm", "2")["items"][0]["released"]
+        for words in (["--dry-run"], ["--confirm", "2"]):
+            refused = bkctl("gc", "release", "--all", *words, "-u", uri)
+            assert (refused.returncode, b"with retained ids (1)" in refused.stderr) == (4, True)
+        assert b"ledgers 0-1," in bkctl("gc", "release", "--all", "--yes", "--accept-loss", "-u", uri).stderr
+        assert done(uri, "gc", "release", "--all", "--confirm", "2", "--accept-loss")["items"][0]["released"]
         assert done(uri, "gc", "release", "--all")["items"][0]["retained"] == 0
 
 

@@ -6,8 +6,10 @@ from pathlib import Path
 
 import pytest
 
+from bkctl.types import BookieId, EntryId, LedgerId, LedgerMetadata, Segment
 from tests.support.golden_data import fixture_path
 from tests.unit.cli.conftest import Bkctl
+from tests.unit.cli.metadata_fixtures import in_store
 from tests.unit.offline.bookie_disks import untouched
 
 pytestmark = pytest.mark.slow
@@ -56,6 +58,15 @@ def test_an_upgrade_can_be_taken_back_until_it_is_final(bkctl: Bkctl, home: Path
     assert bkctl("index", "verify", "-l", str(home / "ledgers")).code == 0
     with untouched(home):
         layout(bkctl, home, "rollback", "--confirm", "b1", code=8)  # nothing to go back to
+
+
+def test_a_rollback_deletes_a_last_replica_only_with_accept_loss(bkctl: Bkctl, home: Path, uri: str) -> None:
+    layout(bkctl, home, "upgrade", "--yes")
+    metadata = LedgerMetadata(1, 1, 1, (Segment(EntryId(0), (BookieId("b1"),)),))
+    in_store(uri, lambda store: store.ledgers.create(metadata, LedgerId(1000), creator_token=1))
+    with untouched(home / "ledgers"):
+        layout(bkctl, home, "rollback", "--confirm", "b1", code=4)
+    assert layout(bkctl, home, "rollback", "--confirm", "b1", "--accept-loss")[0] == ("rolled back", 1)
 
 
 def test_an_interrupted_upgrade_continues(bkctl: Bkctl, home: Path) -> None:

@@ -11,6 +11,9 @@ from tests.unit.cli.conftest import Bkctl
 
 _KEYS = ["journalDirectories", "ledgerDirectories"]
 _REJECTED = [
+    "bookie init -c {conf}",
+    "bookie format -c {conf} --delete-cookie --dry-run",
+    "shell -conf {conf} initbookie",
     "bookie expand -c {conf} --dry-run",
     "cookie diff -c {conf}",
     "generate systemd -c {conf}",

@@ -21,6 +21,7 @@ from bkctl.cli.options import global_options, with_global_options
 from bkctl.cli.render import Column, Row, emit, sort_for_output
 from bkctl.cli.run_admin import run_on_store
 from bkctl.cli.shared.bookie_options import BookieOptions
+from bkctl.cli.shared.erasure import AcceptLoss, confirm_erasure
 from bkctl.cli.traits import Traits
 from bkctl.errors import (
     BadInputError,
@@ -119,7 +120,8 @@ def start(
 
     If no cluster, configuration file, directory, id or address is specified, this runs a standalone bookie
     on 127.0.0.1. Its data, settings and SQLite metadata store are in $XDG_DATA_HOME/bkctl/standalone. It
-    adds the context `standalone`, and selects it unless another cluster is selected.
+    adds the context `standalone`, and selects it unless another cluster is selected. Any other new bookie
+    needs its directories.
 
     A second signal ends it at once. The flags of `bookkeeper bookie`, such as -withAutoRecovery, also work.
 
@@ -198,10 +200,12 @@ def init(local: BookieOptions) -> None:
 
 def check_new(loaded: "BookieSettings") -> Row:
     """Raise ConflictError if the bookie is not new."""
+    from bkctl.config.default_directories import require_directories
     from bkctl.config.relative import find_unused
     from bkctl.offline.erase import has_content
     from bkctl.operations.bookies.control import resolve_own_bookie_id
 
+    require_directories(loaded)
     identity = resolve_own_bookie_id(loaded)
     if (unused := find_unused(loaded, identity)) and unused.home:
         raise ConflictError(f"bookie {identity} is not new: {unused}")
@@ -220,9 +224,7 @@ def format_bookie(
         bool, typer.Option("--delete-cookie", help="Delete the cookie in the metadata store, too.")
     ] = False,
     confirmed: Confirm = None,
-    accept_loss: Annotated[
-        bool, typer.Option("--accept-loss", help="Let --confirm delete entries that no running bookie has.")
-    ] = False,
+    accept_loss: AcceptLoss = False,
 ) -> None:
     """Delete all data in the directories of a stopped bookie.
 
@@ -238,21 +240,9 @@ def format_bookie(
     If the bookie is registered but does not respond, this waits up to twice its zkTimeout for the
     registration to expire.
     """
-    loaded = local.load()
-
-    def confirm_format(plan: str, identity: str, loses_entries: bool) -> None:
-        if loses_entries and confirmed is not None and not accept_loss:
-            raise RefusedError(
-                f"nothing was deleted, because this {plan}; check the cluster with '{Command('health')}', "
-                f"start and decommission {identity}, or add --accept-loss"
-            )
-        if loses_entries and confirmed == identity:
-            confirm.note(f"warning: this {plan}")
-        confirm.confirm_destruction(plan, what="the bookie id", expected=identity, given=confirmed)
-
     row = erase_bookie(
-        loaded,
-        confirm_format,
+        local.load(),
+        partial(confirm_erasure, confirmed=confirmed, accept_loss=accept_loss),
         delete_cookie=delete_cookie,
         accepts_loss=accept_loss and confirmed is not None,
     )
@@ -280,18 +270,20 @@ def erase_bookie(
     """
     from bkctl.cli.cluster_check import require_unprotected_directories
     from bkctl.cli.shared.impact import assess_replicas
+    from bkctl.config.default_directories import require_directories
     from bkctl.offline.stored_data import identify_data
     from bkctl.operations.bookies.control import resolve_own_bookie_id
     from bkctl.operations.bookies.cookies import forget_cookie
     from bkctl.operations.bookies.stopped import erase_directories
 
+    require_directories(loaded)
     identity = resolve_own_bookie_id(loaded)
     require_changes_allowed()
     require_unprotected_directories(map(Path, _directories(loaded)))
     require_data_here(loaded, identity)
     run(check_stopped(loaded.metadata_uri, identity, loaded.zk_timeout_ms))
 
-    def confirm_erasure(directories: list[str]) -> None:
+    def check_replicas(directories: list[str]) -> None:
         where = ", ".join(directories) or "no directory"
         if (loaded.tls or loaded.client_login) and (cluster := global_options().target) is not None:
             configure_client_security(cluster, loaded)  # the check connects to the other bookies
@@ -304,7 +296,7 @@ def erase_bookie(
         plan = f"deletes all entries of bookie {identity} in {where}; {replicas}"
         confirm_format(plan, identity, not replicas.ok)
 
-    directories = erase_directories(_directories(loaded), confirm_erasure)
+    directories = erase_directories(_directories(loaded), check_replicas)
     if delete_cookie:
         run_on_store(loaded.metadata_uri, lambda store: forget_cookie(store, identity))
     else:

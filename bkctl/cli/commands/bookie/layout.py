@@ -10,9 +10,7 @@ import typer
 from bkctl.cli.app import CommandGroup
 from bkctl.cli.confirm import (
     confirm_change,
-    confirm_destruction,
     confirm_option,
-    note,
     preview,
     require_changes_allowed,
 )
@@ -20,6 +18,7 @@ from bkctl.cli.event_loop import run
 from bkctl.cli.render import Column, emit
 from bkctl.cli.run_admin import run_on_store
 from bkctl.cli.shared.bookie_options import LocalBookie
+from bkctl.cli.shared.erasure import AcceptLoss, confirm_erasure
 from bkctl.cli.traits import Traits
 from bkctl.runtime.paths import is_directory
 from bkctl.types import BookieId
@@ -71,12 +70,14 @@ def finalize(conf: Conf) -> None:
 def rollback(
     conf: Conf,
     confirmed: Annotated[str | None, confirm_option("ID", "the bookie id")] = None,
+    accept_loss: AcceptLoss = False,
 ) -> None:
     """Return to the files as they were before the upgrade.
 
     `bkctl bookie layout rollback -c bk_server.conf --confirm b1:3181`
 
-    What the bookie has stored since then is deleted, and its cookie, too.
+    What the bookie has stored since then is deleted, and its cookie, too. If an entry has no other intact
+    replica, the prompt says so, and --confirm also needs --accept-loss.
     """
     from bkctl.cli.shared.impact import assess_replicas
     from bkctl.offline.repair import old_layout
@@ -86,15 +87,11 @@ def rollback(
     with _stopped(conf) as (loaded, identity, paths):
         newer = sum(map(old_layout.newer_files, paths))
         replicas = run(assess_replicas(loaded.metadata_uri, identity, paths, reads=True))
-        if confirmed is not None and not replicas.ok:
-            note(f"warning: bookie {identity} loses what it has stored since the upgrade; {replicas}")
-        confirm_destruction(
+        plan = (
             f"deletes its cookie and all entries that bookie {identity} has stored since the upgrade:"
-            f" {newer} files; {replicas}",
-            what="the bookie id",
-            expected=identity,
-            given=confirmed,
+            f" {newer} files; {replicas}"
         )
+        confirm_erasure(plan, identity, not replicas.ok, confirmed=confirmed, accept_loss=accept_loss)
         run_on_store(loaded.metadata_uri, lambda store: forget_cookie(store, identity))
         _emit(paths, "rolled back", layout.roll_back(paths))
 

@@ -1,6 +1,6 @@
 """`bkctl gc accept-store|release`: recover after the metadata store was rolled back to an older state."""
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Annotated, Any
 
@@ -10,13 +10,16 @@ from bkctl.cli.dry_run import metadata_uri_to_plan, precondition
 from bkctl.cli.event_loop import run
 from bkctl.cli.options import is_dry_run
 from bkctl.cli.render import Column, Row, emit, screen_limit
-from bkctl.cli.run_admin import run_on_store
+from bkctl.cli.run_admin import run_admin, run_on_store
 from bkctl.cli.shared.admin_calls import AllBookies, Bookies, collect_rows
 from bkctl.cli.shared.bookie_options import ConfFile
+from bkctl.cli.shared.erasure import AcceptLoss
 from bkctl.cli.traits import Traits
+from bkctl.errors import RefusedError
 from bkctl.operations.bookies import control, gc
 from bkctl.runtime.advice import Command
 from bkctl.runtime.text import count_of, format_range
+from bkctl.types import BookieId
 
 if TYPE_CHECKING:
     from bkctl.admin.http.client import HttpAdminClient
@@ -96,6 +99,7 @@ def release(
     conf: ConfFile = None,
     all_bookies: AllBookies = False,
     confirmed: Annotated[str | None, confirm_option("COUNT", "the number of replicas to delete")] = None,
+    accept_loss: AcceptLoss = False,
 ) -> None:
     """Delete the retained ledgers that the metadata store does not know.
 
@@ -105,16 +109,18 @@ def release(
     After `metadata restore`, `gc accept-store` or `disk online --keep-data`, a bookie neither serves nor
     deletes such ledgers. It serves them again after the restore of a newer backup that has them. If `undo`
     has brought one back, this command makes the bookie serve it. Deleting the others cannot be undone.
+
+    If an existing ledger has the id of a retained one, the retained entries may be its own. The command then
+    verifies that ledger first, and exits with 4 if a replica is bad, unless you add --accept-loss.
     """
     uri = metadata_uri_to_plan(stored=False)
     call = partial(control.call_bookie, call_grpc=_retained, call_http=_java_retained)
     answers = run(collect_rows(uri, bookies, conf, call, everyone=all_bookies))
     retaining = [row for row in answers.rows if row.get("retained")]
     retained = {row["bookie_id"]: row["ledger_ids"] for row in retaining}
-    if retained and (in_use := run_on_store(uri, partial(gc.ids_in_use, retained=retained))):
-        note(f"warning: these retained ids belong to existing ledgers: {_ranges(in_use)}")
-        note("a release deletes their retained entries unless they provably belong to the existing ledger")
-        note(f"first check with '{Command('ledger verify')}' that other bookies have every entry")
+    if retained and not accept_loss:
+        with precondition():
+            _verify_existing_ledgers(uri, retained)
     count = sum(row["retained"] for row in retaining)
     if retaining:
         with precondition():
@@ -135,6 +141,19 @@ def release(
     rows = [{**row, "released": not is_dry_run() and bool(row.get("retained"))} for row in answers.rows]
     emit("GcRetainedList", rows, _RELEASE_COLUMNS)
     answers.finish()
+
+
+def _verify_existing_ledgers(uri: str, retained: Mapping[BookieId, Sequence[int]]) -> None:
+    """Raise RefusedError if an existing ledger may need the entries that are retained under its id."""
+    in_use = run_on_store(uri, partial(gc.ids_in_use, retained=retained))
+    if (
+        in_use
+        and not run_admin(uri, lambda admin, progress: admin.verify_ledgers(in_use, progress=progress)).ok
+    ):
+        raise RefusedError(
+            f"nothing was deleted, because existing ledgers with retained ids ({_ranges(in_use)}) have bad or"
+            f" unchecked replicas; check them with '{Command('ledger verify')}', or add --accept-loss"
+        )
 
 
 async def _release_all(store: "MetadataStore", retaining: list[Row]) -> None:
