@@ -36,6 +36,13 @@ def value_warnings(settings: "SecuritySettings", origins: dict[str, str]) -> Ite
                 break
 
 
+def directory_mistake(name: str) -> str:
+    """Return why a directory's name probably denotes another place than intended, or ""."""
+    return next(
+        (text for pattern, text in (*_VALUE_MISTAKES, _DIRECTORY_MISTAKE) if pattern.search(name)), ""
+    )
+
+
 def store_warnings(settings: "SecuritySettings", metadata_uri: str) -> Iterator[str]:
     """Warn about the keys of another kind of metadata store, which protect nothing."""
     try:
