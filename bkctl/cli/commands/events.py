@@ -11,6 +11,7 @@ import typer
 from bkctl.cli.app import single_command
 from bkctl.cli.confirm import note
 from bkctl.cli.event_loop import run
+from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.options import Output, global_options
 from bkctl.cli.render import Column, Row, RowWriter
 from bkctl.cli.rows.options import warn_if_held_back
@@ -87,6 +88,8 @@ def events(
 
     --follow also reports the problems that 'health' finds, and watches up to 1,000 ledgers: open ones first,
     then the newest. It polls, so events may appear with a delay.
+
+    Exit code 9: events are missing, for example because more than 1,000 ledgers were created in that time.
     """
     ledgers = not _is_for_reading() if ledgers is None else ledgers
     time_ms = now_ms()
@@ -102,8 +105,12 @@ def events(
         return
     if follow:
         warn_if_held_back()
-    run(_print_events(writer, since_ms, follow=follow, refresh_s=refresh, ledgers=ledgers), follows=follow)
+    is_complete = run(
+        _print_events(writer, since_ms, follow=follow, refresh_s=refresh, ledgers=ledgers), follows=follow
+    )
     writer.end()
+    if not is_complete and not follow:
+        raise typer.Exit(ExitCode.PARTIAL)
 
 
 def _is_for_reading() -> bool:
@@ -136,26 +143,30 @@ def _print_recorded(writer: RowWriter, path: Path, since_ms: int, *, ledgers: bo
 
 async def _print_events(
     writer: RowWriter, since_ms: int | None, *, follow: bool, refresh_s: float, ledgers: bool
-) -> None:
+) -> bool:
+    """Print the events, and return whether none of the past ones is missing."""
     from bkctl.cli.shared.snapshots import open_store
     from bkctl.metadata.event_history import EventHistory
     from bkctl.monitoring.event_log import EventMerger
     from bkctl.monitoring.past_events import read_events, read_history
 
     store, merger = await open_store(), EventMerger()
-    history = EventHistory(store.tree, store.root)
+    history, omissions = EventHistory(store.tree, store.root), list[str]()
     try:
         if since_ms is None:
             merger.skip(await read_history(history, note))
         else:
-            past = await read_events(store, since_ms, note, ledgers=ledgers, merger=merger)
+            past = await read_events(store, since_ms, omissions.append, ledgers=ledgers, merger=merger)
+            for omission in omissions:
+                note(omission, despite_quiet=True)
             writer.write(map(_row, past))
-            if not past and not follow:
+            if not (past or follow or omissions):
                 note("the metadata store has nothing since then")
         if follow:
             await _follow(writer, history, merger, refresh_s, ledgers=ledgers)
     finally:
         await store.close()
+    return not omissions
 
 
 async def _follow(

@@ -381,15 +381,18 @@ async def recover_bookies(
 
 async def delete_unused_cookies(
     store: MetadataStore, bookies: frozenset[BookieId], progress: ProgressCallback | None
-) -> None:
-    """Delete the cookies of recovered bookies, unless a ledger may need one or the bookie is writable."""
+) -> bool:
+    """Delete the cookies of recovered bookies, and return whether none remains.
+
+    A cookie is kept if a ledger may need the bookie, or if the bookie is writable.
+    """
     found = await find_affected_ledgers(store, bookies, progress=progress)
     if count := len(found.sizes) + len(found.corrupt):
         notify(
             progress,
             f"the cookies are kept because {count_of(count, 'ledger')} may need {', '.join(sorted(bookies))}",
         )
-        return
+        return False
     writable = await store.registration.writable()
     cookies = await store.cookies.read_many(sorted(bookies.difference(writable)))
     needed = await delete_cookies_unless_needed(store, cookies, progress)
@@ -400,6 +403,7 @@ async def delete_unused_cookies(
             notify(progress, f"No cookie to remove for {bookie_id}")
         elif bookie_id in needed:
             notify(progress, f"the cookie of {bookie_id} is kept because a ledger may need the bookie again")
+    return not needed and bookies.isdisjoint(writable)
 
 
 async def delete_cookies_unless_needed(

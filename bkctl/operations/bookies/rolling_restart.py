@@ -109,12 +109,14 @@ class RollingRestartPlan:
         restart: The command template, or the function that restarts a bookie.
         steps: The bookies with their commands.
         resumed: The record of the interrupted run that this plan continues, or None.
+        down: The bookies that are left out because they are down, if the plan is for the whole cluster.
     """
 
     restart: Restart
     steps: tuple[PlannedRestart, ...]
     resumed: RestartRecord | None = None
     _replaces: RestartRecord | None = field(default=None, repr=False)
+    down: tuple[BookieId, ...] = ()
 
     @property
     def remaining(self) -> list[BookieId]:
@@ -146,18 +148,25 @@ class RollingRestartResult:
 
     Attributes:
         bookies: The outcome for each bookie, in the order of the plan.
+        down: The bookies that the plan has left out because they were down.
     """
 
     bookies: dict[BookieId, BookieRestart] = field(default_factory=dict)
+    down: tuple[BookieId, ...] = ()
 
     @property
     def error(self) -> BkctlError | None:
         """The failure that stopped the rolling restart, or None."""
         return next((each.error for each in self.bookies.values() if each.error is not None), None)
 
-    def __bool__(self) -> bool:
+    @property
+    def is_finished(self) -> bool:
+        """Whether every bookie of the plan was restarted, so that there is nothing to resume."""
         done = (RestartOutcome.RESTARTED, RestartOutcome.EARLIER)
         return bool(self.bookies) and all(each.outcome in done for each in self.bookies.values())
+
+    def __bool__(self) -> bool:
+        return self.is_finished and not self.down
 
 
 def _digest(restart: Restart) -> str:
@@ -192,12 +201,11 @@ async def plan_rolling_restart(
     resumed = None if start_over else await _resumable(store, found, digest, named, resume, progress)
     registered = await require_registered_bookies(store)
     known = registered.union(await store.registration.all())
-    if resumed is None:
-        order = list(named) or sorted(registered)
-        if not named and (down := sorted(known - registered)):
-            notify(progress, f"not restarted, because they are down: {', '.join(down)}")
-    else:
-        order = [b for b in resumed.bookies if b in known]  # without those that were decommissioned since
+    # A resumed run leaves out the bookies that were decommissioned since.
+    order = (
+        list(named or sorted(registered)) if resumed is None else [b for b in resumed.bookies if b in known]
+    )
+    down = () if named else tuple(sorted(known.difference(registered, order)))
     done = () if resumed is None else resumed.done
     step = None if resumed is None else resumed.current
     current = None if step is None else step.bookie_id
@@ -218,7 +226,7 @@ async def plan_rolling_restart(
         steps.append(PlannedRestart(bookie_id, command, bookie_id in done))
     if isinstance(restart, str):
         _require_distinct(restart, steps, addresses)
-    return RollingRestartPlan(restart, tuple(steps), resumed, found)
+    return RollingRestartPlan(restart, tuple(steps), resumed, found, down)
 
 
 async def _resumable(
@@ -334,6 +342,7 @@ class RollingRestart:
             self._options.request(step.bookie_id)  # validates the options before anything changes
             outcome = RestartOutcome.EARLIER if step.done else RestartOutcome.PENDING
             self._result.bookies[step.bookie_id] = BookieRestart(step.bookie_id, outcome)
+        self._result.down = self._plan.down
         if (holder := await self._stored.holder()) is not None:
             notify(self._progress, f"waiting to see whether the rolling restart of {holder} is still running")
         await self._stored.lock()

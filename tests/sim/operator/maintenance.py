@@ -154,7 +154,7 @@ class MaintenanceSimulation(Simulation):
             plan = await admin.plan_rolling_restart("restart {bookie}", start_over=mode == "start-over")
             result = await admin.rolling_restart(plan, bookie_timeout_s=_BOOKIE_TIMEOUT_S, pause_s=0.1)
             self.world.log("operator", f"the rolling restart ends: {result.error}")
-            self.world.covered[f"rolling restart {'finished' if result else 'stopped'}"] += 1
+            self.world.covered[f"rolling restart {'finished' if result.is_finished else 'stopped'}"] += 1
 
         self._with_admin("roll", roll)
 

@@ -101,6 +101,14 @@ def test_du_continues_when_the_metadata_store_cannot_be_reached(bkctl: Bkctl, tm
     assert "states of ledgers are unknown" in result.err
 
 
+@pytest.mark.parametrize("by", ["ledger", "log"])
+def test_du_of_a_corrupt_log_is_incomplete(bkctl: Bkctl, tmp_path: Path, by: str) -> None:
+    current = copied(tmp_path, DB)
+    (current / "ff.log").write_bytes(b"not an entry log" * 200)
+    result = bkctl("bookie", "du", "-l", str(current), "--by", by, "-o", "json")
+    assert (bool(items(result, 9)), "ff.log is corrupt" in result.err) == (True, True)
+
+
 def test_du_needs_a_ledger_directory(bkctl: Bkctl, tmp_path: Path) -> None:
     assert bkctl("bookie", "du").code == 2
     assert bkctl("bookie", "du", "-l", str(tmp_path / "none")).code == 3

@@ -219,13 +219,13 @@ def test_bookies_that_do_not_answer_are_not_in_the_sums(bkctl: Bkctl, cluster: F
     cluster.source.set_state(0, BookieState.LOST)
     result = bkctl("cluster", "df", "-o", "json")
     by_name = {row["name"]: row for row in json.loads(result.out)["items"]}
-    assert result.code == 0
+    assert result.code == 9
     assert (by_name[THREE]["state"], by_name[THREE]["error"]) == ("down", "connection refused")
     assert (by_name[ONE]["state"], by_name[ONE]["used_ratio"]) == ("lost", None)
     assert f"{ONE} does not respond: not registered; {THREE} does not respond: connection refused" in (
         result.err
     )
-    (row,) = items(bkctl, 0, "ClusterCapacityList", "df", "--by", "cluster")
+    (row,) = items(bkctl, 9, "ClusterCapacityList", "df", "--by", "cluster")
     assert (row["total_bytes"], row["bookies"]) == (1000 * GIB, 3)
     cluster.source.stop(1)
     assert bkctl("cluster", "df").code == 6

@@ -6,6 +6,7 @@ import pytest
 
 from tests.unit.cli.conftest import Bkctl
 from tests.unit.cli.filling_bookie import ME, filling_bookie
+from tests.unit.cli.metadata_fixtures import in_store
 from tests.unit.cli.results import items
 
 pytestmark = pytest.mark.slow
@@ -49,3 +50,10 @@ def test_a_rejected_pause_changes_nothing(bkctl: Bkctl, uri: str, word: str, mes
     assert result.code != 0
     assert message in result.err
     assert "changes nothing" in bkctl("gc", "resume", "--deletions", "--dry-run", "-u", uri).out
+
+
+def test_a_pause_beside_an_apache_bookie_is_partial(bkctl: Bkctl, uri: str) -> None:
+    in_store(uri, lambda store: store.tree.create(f"{store.root}/available/java:3181", parents=True))
+    result = bkctl("gc", "pause", "--deletions", "-q", "-u", uri)
+    assert (result.code, "stop them to keep the ledgers: java:3181" in result.err) == (9, True)
+    assert "this resumes" in bkctl("gc", "resume", "--deletions", "--dry-run", "-u", uri).out

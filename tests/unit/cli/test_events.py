@@ -55,6 +55,17 @@ def test_the_creation_of_ledgers_is_reported_since_then(bkctl: Bkctl, uri: str) 
     assert told(bkctl, "-u", uri) == []
 
 
+def test_a_list_without_some_ledgers_is_incomplete(
+    bkctl: Bkctl, uri: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    create_ledgers(uri, [MetadataState.OPEN] * 3)
+    monkeypatch.setattr("bkctl.monitoring.past_events.LEDGERS_MAX", 2)
+    words = ("events", "-q", "-u", uri, "--since", "2023-01-01T00:00:00Z")
+    result = bkctl(*words)
+    assert (result.code, "only the 2 newest ledgers" in result.err) == (9, True)
+    assert bkctl(*words, "--no-ledgers").code == 0
+
+
 def test_what_happens_is_reported_as_it_is_seen(bkctl: Bkctl, cluster: FakeMonitoredCluster) -> None:
     source = cluster.source
     source.ledgers[LedgerId(1)] = ledger((0, 1))

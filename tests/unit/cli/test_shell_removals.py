@@ -71,7 +71,7 @@ def test_cookies_stay_while_ledgers_need_their_bookies(bkctl: Bkctl, cluster: st
     asked = bkctl("shell", "recover", B1, "-u", cluster)
     assert (asked.code, "add --yes to do it" in asked.err) == (4, True)
     result = bkctl("shell", "recover", "-f", "-d", "-sk", "-l", "6", B1, "-u", cluster)
-    assert (result.code, result.out) == (0, "Recovered ledger 6.\n")
+    assert (result.code, result.out) == (9, "Recovered ledger 6.\n")
     assert f"the cookies are kept because 2 ledgers may need {B1}" in result.err
     assert items(bkctl, "cookie", "show", B1, "-u", cluster)
 
@@ -85,7 +85,7 @@ def test_the_cookie_of_a_bookie_that_takes_new_ledgers_stays(bkctl: Bkctl, uri: 
     in_store(uri, make)
     result = bkctl("shell", "recover", "-f", "-d", f"{B1},{B2}", "-u", uri)
     assert (result.code, f"the cookie of {B1} is kept because the bookie is running" in result.err) == (
-        0,
+        9,
         True,
     )
     assert [row["bookie_id"] for row in items(bkctl, "cookie", "list", "-u", uri)] == [B1]

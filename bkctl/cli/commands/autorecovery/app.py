@@ -186,6 +186,8 @@ def status() -> None:
     the repairs have enough space, or else whether the cluster could absorb the loss of its fullest bookie.
 
     `-o wide` also shows when the auditor last completed its periodic checks.
+
+    Exit code 9: not all ledgers were counted.
     """
     rows = run(_status(metadata_uri()))
     columns = [column for column in _STATUS_COLUMNS if not column.wide]
@@ -196,6 +198,8 @@ def status() -> None:
         lambda row: Description("autorecovery", fields_of(row, columns)),
     )
     _note_status(*rows)
+    if not rows[0]["underreplicated_complete"]:
+        raise typer.Exit(ExitCode.PARTIAL)
 
 
 def _note_status(row: Row) -> None:

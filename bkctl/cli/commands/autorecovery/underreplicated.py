@@ -7,13 +7,12 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from bkctl.cli.confirm import note
 from bkctl.cli.context import metadata_store, metadata_uri
 from bkctl.cli.event_loop import run
 from bkctl.cli.operation_events import show_notice
 from bkctl.cli.options import global_options
 from bkctl.cli.render import Column, Row, RowCounter, RowWriter, emit_count, row_filters
-from bkctl.cli.shared.ledger_rows import owner_fields
+from bkctl.cli.shared.ledger_rows import SkippedLedgers, owner_fields
 from bkctl.cli.traits import Traits
 from bkctl.errors import CorruptDataError
 from bkctl.formats.bookie_id import parse
@@ -66,15 +65,19 @@ def list_marked(
     placement policy. `bkctl autorecovery verify` checks the ledgers themselves.
 
     `owner` is the application that created the ledger, and `topic` its Pulsar topic.
+
+    Exit code 9: a marker is corrupt, so that it is unknown which bookies it names.
     """
     wanted = None if bookie is None else parse(bookie)
+    skipped = SkippedLedgers()
     if count and not row_filters(global_options(), "marked_ledgers"):
-        emit_count("MarkedLedgerCount", "marked_ledgers", run(_count(metadata_uri(), wanted)))
+        emit_count("MarkedLedgerCount", "marked_ledgers", run(_count(metadata_uri(), wanted, skipped)))
     else:
-        run(_list(metadata_uri(), wanted, count=count))
+        run(_list(metadata_uri(), wanted, skipped, count=count))
+    skipped.end()
 
 
-async def _count(uri: str, bookie: BookieId | None) -> int:
+async def _count(uri: str, bookie: BookieId | None, skipped: SkippedLedgers) -> int:
     count = 0
     async with metadata_store(uri) as store:
         await warn_if_unknown(store, bookie, show_notice)
@@ -82,13 +85,13 @@ async def _count(uri: str, bookie: BookieId | None) -> int:
             return sum([len(ledger_ids) async for ledger_ids in store.underreplication.list_marked()])
         async for _, marker in store.underreplication.scan_markers(missing=bookie):
             if isinstance(marker, CorruptDataError):
-                note(str(marker))
+                skipped.note(str(marker))
             else:
                 count += 1
     return count
 
 
-async def _list(uri: str, bookie: BookieId | None, *, count: bool) -> None:
+async def _list(uri: str, bookie: BookieId | None, skipped: SkippedLedgers, *, count: bool) -> None:
     from bkctl.runtime.tasks import ConcurrentMap, together
     from bkctl.streams.owners import stream_owners
 
@@ -114,9 +117,11 @@ async def _list(uri: str, bookie: BookieId | None, *, count: bool) -> None:
         streams = await stream_owners(store.tree, store.root) if any_marked else {}
 
         async def read(ledger_ids: list[LedgerId]) -> list[Row]:
-            rows = [
-                _row(each, locks.get(each[0]), names, there) for each in await marks.read_markers(ledger_ids)
-            ]
+            markers = await marks.read_markers(ledger_ids)
+            for _, marker in markers:
+                if isinstance(marker, CorruptDataError):
+                    skipped.note(str(marker))
+            rows = [_row(each, locks.get(each[0]), names, there) for each in markers]
             wanted = [row for row in rows if bookie is None or bookie in row["missing"]]
             owners = await _owners(store, [row["ledger_id"] for row in wanted])
             owners |= {i: {"owner": streams[i].text, "topic": None} for i in owners if i in streams}
@@ -148,7 +153,6 @@ def _row(
 ) -> Row:
     ledger_id, mark = found
     if isinstance(mark, CorruptDataError):
-        note(str(mark))
         unknown = dict.fromkeys(("marked", "worker", "worker_id", "locked", "reason"))
         return {"ledger_id": ledger_id, "missing": [], **unknown}
     return {

@@ -2,12 +2,14 @@
 
 import enum
 import time
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
+from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
 import typer
 
 from bkctl.cli.confirm import note
+from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.progress import progress
 from bkctl.cli.render import Column, Row, emit
 from bkctl.cli.shared.bookie_options import StorageOptions
@@ -93,18 +95,30 @@ def du(
     --by log: other bytes are those of no entry, such as headers and unused space.
 
     --by topic and namespace: those of Pulsar, with cursors and schemas; `other` are other ledgers.
+
+    Exit code 9: an entry log is corrupt, and only its readable part is counted.
     """
     directories = local.directories()
     if not directories.ledgers:
         raise BadInputError("no ledger directories named; give -c FILE, or -l DIR")
+    corrupt: list[Path] = []
+    reports = _reports(directories, corrupt.append)
     if by is By.LOG:
-        emit("BookieDiskUseLogList", (_log_row(report) for report in _reports(directories)), _LOG_COLUMNS)
-        return
+        emit("BookieDiskUseLogList", map(_log_row, reports), _LOG_COLUMNS)
+    else:
+        _show_ledgers(reports, by, local.conf, no_metadata=no_metadata)
+    if corrupt:
+        raise typer.Exit(ExitCode.PARTIAL)
+
+
+def _show_ledgers(
+    reports: "Iterator[LogUsageReport]", by: By, conf: Path | None, *, no_metadata: bool
+) -> None:
     from bkctl.offline.disk_usage import ledger_disk_usage
 
-    uses = ledger_disk_usage(_reports(directories))
+    uses = ledger_disk_usage(reports)
     stored = [use.ledger_id for use in uses.values() if use.stored]
-    known = {} if no_metadata else known_ledgers(local.conf, stored)
+    known = {} if no_metadata else known_ledgers(conf, stored)
     if known is None:
         note("no metadata store is named: states and owners are unknown, and ages are rough")
         known = {}
@@ -115,7 +129,9 @@ def du(
         emit("BookieDiskUseList", _group_rows(by, uses, known, total), _GROUP_COLUMNS)
 
 
-def _reports(directories: "BookieDirectories") -> "Iterator[LogUsageReport]":
+def _reports(
+    directories: "BookieDirectories", on_corrupt: Callable[[Path], None]
+) -> "Iterator[LogUsageReport]":
     from bkctl.offline import gc_report
     from bkctl.offline.entry_logs import log_files
 
@@ -129,6 +145,7 @@ def _reports(directories: "BookieDirectories") -> "Iterator[LogUsageReport]":
             update(done, report.log.path.name)
             if report.error is not None:
                 note(f"{report.log.path} is corrupt: {report.error}; its readable part is counted")
+                on_corrupt(report.log.path)
             yield report
 
 

@@ -10,6 +10,7 @@ import typer
 
 from bkctl.cli.confirm import note
 from bkctl.cli.event_loop import run
+from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.options import Output, global_options
 from bkctl.cli.render import Column, Row, emit
 from bkctl.cli.standard_input import InputFile
@@ -121,7 +122,8 @@ def df(
     re-replication may use. The figures are estimates for bookies that do not report them. With
     --baseline, the rows also show the growth rate and the days until the disks are full.
 
-    Exit code 6: the metadata store is unavailable, or no bookie responds.
+    Exit code 6: the metadata store is unavailable, or no bookie responds; 9: the sums lack a registered
+    bookie.
     """
     earlier = None if since is None else _first(since)
     snapshot, racks = run(_poll_bookies(with_racks=by is By.RACK))
@@ -139,6 +141,8 @@ def df(
         note(f"the sums are incomplete: {describe_unresponsive(reasons)}")
     if uses and len(reasons) == len(uses):
         raise BookieHandleNotAvailableError("no bookie responds")
+    if any(use.total_bytes is None and use.state != "lost" for use in uses):
+        raise typer.Exit(ExitCode.PARTIAL)
 
 
 def _first(path: Path) -> "Snapshot":

@@ -104,7 +104,7 @@ def rolling_restart(
     command, and a second Ctrl-C ends that too.
 
     Exit code 4: a bookie may not stop; 8: another rolling restart is running or unfinished; 9: a command
-    failed, or a bookie did not become healthy.
+    failed, a bookie did not become healthy, or one that you did not leave out was down.
     """
     from bkctl.operations.bookies.maintenance import parse_ignored
     from bkctl.operations.bookies.restart_command import parse_command
@@ -122,6 +122,8 @@ def rolling_restart(
     if plan.resumed is not None:
         done = len(plan.steps) - len(plan.remaining)
         note(f"resuming an unfinished rolling restart: {done} of {len(plan.steps)} bookies are done")
+    if plan.down:
+        note(f"not restarted, because they are down: {', '.join(plan.down)}", despite_quiet=True)
     if is_dry_run():
         _show_plan(uri, plan, ignored)
         return
@@ -150,6 +152,8 @@ def rolling_restart(
     _show(result)
     if result.error is not None:
         raise result.error
+    if result.down:
+        raise typer.Exit(ExitCode.PARTIAL)
 
 
 def _show_plan(uri: str, plan: "RollingRestartPlan", ignored: frozenset[str]) -> None:
@@ -178,5 +182,5 @@ def _show(result: "RollingRestartResult") -> None:
         for each in result.bookies.values()
     ]
     emit("RollingRestartList", rows, _COLUMNS)
-    if not result:
+    if not result.is_finished:
         note("the rolling restart is unfinished; run the same command again to resume it")

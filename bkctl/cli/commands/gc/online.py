@@ -191,7 +191,9 @@ def pause(
 
     With --deletions, all bookies keep deleted ledgers and moved replicas, so that 'bkctl undo' can restore
     them. This pause is stored in the metadata store, so it needs no running bookie and survives restarts. It
-    holds until `gc resume --deletions`, even against `gc run` and a full disk. Apache bookies ignore it.
+    holds until `gc resume --deletions`, even against `gc run` and a full disk.
+
+    Exit code 9: Apache bookies are running, which ignore --deletions.
     """
     if deletions:
         _change_deletions(bookies, minor or major, paused=True)
@@ -240,7 +242,13 @@ def _change_deletions(bookies: Bookies, names_compactions: bool, *, paused: bool
         "GcDeletionPause", [row], _DELETION_COLUMNS, lambda _: str(DELETIONS_PAUSED) if paused else resumed
     )
     if paused:
-        note("disks can fill up meanwhile; Apache bookies and bkctl 0.6.0 or earlier ignore this pause")
+        note("disks can fill up meanwhile")
+        if ignoring := run_on_store(uri, gc.bookies_ignoring_pause):
+            note(
+                f"Apache bookies ignore the pause, so stop them to keep the ledgers: {', '.join(ignoring)}",
+                despite_quiet=True,
+            )
+            raise typer.Exit(ExitCode.PARTIAL)
 
 
 def _change(

@@ -139,7 +139,8 @@ def verify(
 
     There is one row for each fault.
 
-    The command reads the sizes and ids of entries, not their payloads. Exit code 7: a fault was found.
+    The command reads the sizes and ids of entries, not their payloads. Exit code 7: a fault was found; else
+    9: a check was not possible.
     """
     from bkctl.offline.check.index import IndexCheck
     from bkctl.storage.fs import OsFs
@@ -167,6 +168,8 @@ def verify(
     _summary(check, directories, found, count, time.monotonic() - start)
     if count:
         raise typer.Exit(ExitCode.INTEGRITY)
+    if check.unchecked:
+        raise typer.Exit(ExitCode.PARTIAL)
 
 
 def _found(local: LocalBookie) -> "tuple[BookieDirectories, list[Index]]":

@@ -104,8 +104,8 @@ def recover(
             raise
     if changes and not only:
         print_log_line("Recover bookie operation completed with rc: OK: No problem")
-    if changes and delete_cookie:
-        run(_delete_cookies(uri, evacuating))
+    if changes and delete_cookie and not run(_delete_cookies(uri, evacuating)) and not skip_unrecoverable:
+        raise typer.Exit(ExitCode.PARTIAL)
 
 
 def _recover(uri: str, plan: "RecoveryPlan", rate: int) -> None:
@@ -133,15 +133,16 @@ def _recover(uri: str, plan: "RecoveryPlan", rate: int) -> None:
         raise typer.Exit(ExitCode.PARTIAL)
 
 
-async def _delete_cookies(uri: str, evacuating: frozenset[BookieId]) -> None:
+async def _delete_cookies(uri: str, evacuating: frozenset[BookieId]) -> bool:
     from bkctl.operations.bookies.recover import delete_unused_cookies
 
     async with metadata_store(uri) as store:
         missing = [each for each in sorted(evacuating) if await store.cookies.read_bytes(each) is None]
         with show_events() as progress:
-            await delete_unused_cookies(store, evacuating, progress)
+            are_deleted = await delete_unused_cookies(store, evacuating, progress)
     for bookie_id in missing:  # operators repeat the command, and take this line as proof of the deletion
         print_log_line(f"No cookie to remove for {bookie_id}", "WARN")
+    return are_deleted
 
 
 async def _print_plan(uri: str, plan: "RecoveryPlan", *, dry_run: bool) -> None:

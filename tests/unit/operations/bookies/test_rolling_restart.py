@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 
 from bkctl.errors import ConflictError, NotFoundError, RefusedError, RestartError
+from bkctl.formats.cookie import make_cookie
 from bkctl.formats.maintenance import RestartStep
 from bkctl.metadata import restart_progress
 from bkctl.metadata.drivers import memory
@@ -211,6 +212,16 @@ async def test_a_bookie_that_is_not_proved_healthy_stops_the_run(
         if fault != "crashes another":
             again = await roll(cluster, restart, progress=on_event)
             assert (message in str(again.error), outcomes(again)[0]) == (True, "failed")
+
+
+async def test_a_run_that_leaves_out_a_stopped_bookie_is_incomplete() -> None:
+    async with four_bookies() as cluster:
+        admin = await cluster.admin()
+        await admin._store.cookies.create(BookieId("gone"), make_cookie("gone", ["/j"], ["/l"], None))
+        result = await roll(cluster)
+        assert (outcomes(result), result.down) == (["restarted"] * 4, ("gone",))
+        assert (result.is_finished, bool(result)) == (True, False)
+        assert (await admin.plan_rolling_restart(cluster.restart, ALL)).down == ()
 
 
 async def test_a_failed_command_is_repeated_and_not_while_its_bookie_is_down() -> None:
