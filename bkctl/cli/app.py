@@ -217,10 +217,11 @@ class _Root(LazyGroup):
         self, ctx: click.Context, args: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
         if args[:2] == ["bookies", "init"] and not ctx.resilient_parsing:  # valid in both programs
-            click.echo(
-                f"warning: this runs '{Command('bookie init').unaddressed}'; to create a cluster, as {SCRIPT}"
-                f" does, use '{Command('cluster init')}'",
-                err=True,
+            raise click.UsageError(
+                f"'bookies init' is ambiguous; to create a cluster, as {SCRIPT} does, use"
+                f" '{Command('cluster init')}', and to check a new bookie, use"
+                f" '{Command('bookie init').unaddressed}'",
+                ctx,
             )
         if args[0] == "options" and not ctx.resilient_parsing:  # as in kubectl; `help options` leads here
             from bkctl.cli.help_page import options_page

@@ -11,8 +11,7 @@ from typing import TYPE_CHECKING, Annotated, BinaryIO, NamedTuple
 
 import typer
 
-from bkctl.cli.option_warnings import warn_ambiguous
-from bkctl.cli.standard_input import STDIN, claim_stdin
+from bkctl.cli.standard_input import STDIN, claim_stdin, read_stdin_text
 from bkctl.errors import BadInputError
 from bkctl.runtime import text as user_text
 from bkctl.runtime.advice import Command
@@ -66,8 +65,8 @@ EnsembleSize = Annotated[
         "-E",
         "--ensemble",
         min=1,
-        help="Ensemble size. Default: 3, or all bookies if there are fewer. During an outage: the writable "
-        "ones, with a warning.",
+        help="Ensemble size. Default: 3, or all bookies if there are fewer. If only 2 of more bookies are "
+        "writable: 2, with a warning. One of several is not enough.",
     ),
 ]
 WriteQuorumSize = Annotated[
@@ -130,33 +129,25 @@ def split_commas(word: str) -> list[str]:
     if "," not in word or word.startswith("/"):
         return [word]
     if re.fullmatch(r"[0-9]{1,3}(,[0-9]{3})+", word):
-        problem = f"'{word[:100]}' looks like one number, but commas separate ledger ids"
-        if ",0" in word:
-            raise BadInputError(f"{problem}; leave them out")
-        meaning = word[:100].replace(",", " and ")
-        warn_ambiguous(f"{problem}, so it means {meaning}; spaces are unambiguous", topic="commas")
+        number = word[:100].replace(",", "")
+        several = "" if ",0" in word else f", or add a final comma for several: {word[:100]},"
+        raise BadInputError(
+            f"'{word[:100]}' looks like one number, but commas separate ledger ids; write {number} for one"
+            f" ledger{several}"
+        )
     return [part for part in word.split(",") if part] or [word]
 
 
-def _unquoted(word: str) -> str:
-    return word[1:-1] if len(word) > 2 and word[0] == word[-1] in "'\"" else word
-
-
 def _words_on_stdin() -> list[str]:
-    """Read ledger ids or node paths, without quotes and `#` comments. Raises BadInputError."""
-    from bkctl.cli.stdin_lists import read_list_lines
+    """Read ledger ids or node paths. Raises BadInputError."""
+    from bkctl.cli.stdin_lists import parse_list
 
-    found = []
-    for number, line in enumerate(read_list_lines("ledger ids"), 1):
-        try:
-            for word in line.split():
-                for part in map(_unquoted, split_commas(word)):
-                    if not part.startswith("/"):
-                        parse_ledger_id(part)
-                    found.append(part)
-        except BadInputError as error:
-            raise BadInputError(f"stdin, line {number}: {error}") from None
-    return found
+    def checked(word: str) -> str:
+        if not word.startswith("/"):
+            parse_ledger_id(word)
+        return word
+
+    return parse_list(read_stdin_text("ledger ids"), "stdin", checked)
 
 
 def parse_ledger_range(text: str) -> LedgerRange:
@@ -244,7 +235,9 @@ def parse_new_ledger(
 
 
 def read_words(path: Path) -> list[str]:
-    """Return the words of the file, which spaces or commas separate. Raises BadInputError."""
+    """Return the words of the file, which is a list of ledgers. Raises BadInputError."""
+    from bkctl.cli.stdin_lists import parse_list
+
     try:
         with _open_input(path, f"the ledgers in {path}") as file:
             data = file.read(_FILE_BYTES_MAX + 1)
@@ -253,6 +246,6 @@ def read_words(path: Path) -> list[str]:
     if len(data) > _FILE_BYTES_MAX:
         raise BadInputError(f"{path} is longer than {_FILE_BYTES_MAX:,} bytes; give it in parts")
     try:
-        return [part for word in user_text.decode(data).split() for part in split_commas(word)]
+        return parse_list(user_text.decode(data), str(path), str)
     except UnicodeError as error:
         raise BadInputError(f"cannot read the ledgers in {path}: {error}") from error

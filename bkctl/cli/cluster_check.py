@@ -1,17 +1,14 @@
-"""Applies the library's check of the instance id to a command, and enforces the protection of contexts.
-
-A changing command rejects another cluster than the selected one, and a reading command warns.
-"""
+"""Applies the library's check of the instance id to a command, and enforces the protection of contexts."""
 
 from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
 
 from bkctl.cli.confirm import note
-from bkctl.cli.option_warnings import is_change, warn_ambiguous
 from bkctl.cli.options import GlobalOptions, global_options
-from bkctl.config.contexts import Context, find_protection, select_context, selection_of_parent
-from bkctl.errors import BkctlError, RefusedError, WrongClusterError
+from bkctl.config.contexts import Context, find_protection, read_contexts, select_context, selection_of_parent
+from bkctl.config.instances import lineage_of, read_replacements
+from bkctl.errors import BkctlError, RefusedError
 from bkctl.formats.service_uri import is_same_address
 from bkctl.metadata.identity import ClusterCheck
 
@@ -27,17 +24,12 @@ class CommandCheck(ClusterCheck):
         options, selected = self._options, self.selected
         options.reached = found
         options.repeat_check = lambda: self.verify(found)
-        try:
-            super().verify(found)
-        except WrongClusterError as error:
-            if is_change() or options.changes_cluster or options.rejects_other_cluster:
-                raise
-            self.warn(str(error))
+        super().verify(found)
         if options.changes_cluster and not (selected.pin.context or selected.pin.ignores_protection):
             require_unprotected(found, selected.metadata_uri)
 
     def warn(self, text: str) -> None:
-        warn_ambiguous(text, topic="instance id", asks=False)
+        note(f"warning: {text}", despite_quiet=True)
 
 
 def command_check(options: GlobalOptions, uri: str) -> CommandCheck | None:
@@ -85,3 +77,23 @@ def reached_instance_id() -> str:
     """Return the id of the cluster that the command has reached, or else of the one it expects, or ""."""
     options = global_options()
     return options.reached or ("" if options.target is None else options.target.known_instance_id)
+
+
+def expected_instance_ids() -> list[str]:
+    """Return the ids of which the selected store should have one, or none if bkctl has deleted its cluster.
+
+    A selection that knows no id, such as -u, expects the clusters of the contexts with its address.
+    """
+    target = global_options().target
+    assert target is not None
+    known = [target.known_instance_id]
+    if not target.known_instance_id:
+        with suppress(BkctlError, OSError):  # a command without a context must not depend on these files
+            contexts = read_contexts().by_name.values()
+            known = [
+                each.known_instance_id
+                for each in contexts
+                if is_same_address(each.metadata_uri, target.metadata_uri)
+            ]
+    latest = [lineage_of(instance_id)[-1] for instance_id in known if instance_id]
+    return latest if read_replacements().keys().isdisjoint(latest) else []

@@ -13,12 +13,10 @@ import click
 from bkctl.cli.app import root_command
 from bkctl.cli.exit_codes import ExitCode, error_name, exit_code_of, java_shell_code
 from bkctl.cli.next_steps import next_step
-from bkctl.cli.option_warnings import warn_ambiguous
 from bkctl.cli.options import READ_ONLY_VARIABLE, GlobalOptions, addressee_of
 from bkctl.cli.standard_streams import discard_output
 from bkctl.cli.traits import traits_of
 from bkctl.errors import BkctlError
-from bkctl.filters.quantities import duration_warnings
 from bkctl.runtime.advice import addressing
 from bkctl.runtime.text import one_line
 
@@ -69,10 +67,7 @@ def _run(arguments: Sequence[str], options: GlobalOptions) -> int:
 def _invoke(arguments: Sequence[str], options: GlobalOptions) -> int:
     root = root_command()
     try:
-        with (
-            duration_warnings(warn_ambiguous),
-            root.make_context("bkctl", list(arguments), obj=options) as ctx,
-        ):
+        with root.make_context("bkctl", list(arguments), obj=options) as ctx:
             result = root.invoke(ctx)
     except click.exceptions.Exit as exit_request:
         return exit_request.exit_code

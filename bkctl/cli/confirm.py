@@ -15,11 +15,9 @@ With --dry-run, a command ends at its first confirmation or call of `preview`, s
 before that. To print a more detailed plan instead, it checks `is_dry_run` before it confirms.
 """
 
-import os
 import shlex
 import sys
 from collections.abc import Iterable
-from contextlib import ExitStack
 from typing import TextIO
 
 import click
@@ -126,19 +124,6 @@ def _target_text() -> str:
     return one_line(f"{target.name} ({uri})" if target.name else uri)
 
 
-def confirm_warning() -> None:
-    """Ask on a terminal whether to continue after a warning. Raises RefusedError unless the user agrees."""
-    options = global_options()
-    if options.yes or options.dry_run or options.read_only or options.no_input or not sys.stderr.isatty():
-        return
-    with ExitStack() as stack:
-        try:  # stdin may be a pipe with the ids
-            terminal = sys.stdin if sys.stdin.isatty() else stack.enter_context(open(os.ctermid()))
-        except OSError:
-            return
-        _require_yes("Continue anyway?", terminal)
-
-
 def check_confirmation(*, what: str, expected: str, given: str | None) -> None:
     """Raise RefusedError if a confirmation is given but wrong. A dry run checks this too."""
     if given not in (None, expected):
@@ -155,12 +140,8 @@ def confirm_change(plan: str, changes: Iterable[str] = ()) -> None:
     if not _can_prompt(options):
         raise _needs_option(plan, "--yes")
     name_cluster()
-    _require_yes(f"This {plan}.\nContinue?", sys.stdin)
-
-
-def _require_yes(question: str, terminal: TextIO) -> None:
-    _write(f"{question} [y/N] ", sys.stderr)
-    if _read_answer(terminal).lower() not in ("y", "yes"):
+    _write(f"This {plan}.\nContinue? [y/N] ", sys.stderr)
+    if _read_answer().lower() not in ("y", "yes"):
         raise _unconfirmed("not confirmed; nothing was changed")
 
 
@@ -195,7 +176,7 @@ def confirm_destruction(
     what, asked = also_typed or (what, expected)
     name_cluster()
     _write(f"This {plan}.\nType {what} to continue: ", sys.stderr)
-    if (answer := _read_answer(sys.stdin)) != expected:
+    if (answer := _read_answer()) != expected:
         check_confirmation(what=what, expected=asked, given=answer)
 
 
@@ -227,8 +208,8 @@ def _can_prompt(options: GlobalOptions) -> bool:
     return not options.no_input and sys.stdin.isatty() and sys.stderr.isatty()
 
 
-def _read_answer(terminal: TextIO) -> str:
+def _read_answer() -> str:
     sys.stderr.flush()
-    answer = terminal.readline().strip()
+    answer = sys.stdin.readline().strip()
     note_answered()
     return answer

@@ -12,7 +12,7 @@ import click
 
 from bkctl.cli.audit import note_change, note_cluster
 from bkctl.cli.confirm import note, require_target_writable
-from bkctl.cli.option_warnings import is_change, reject_empty_values
+from bkctl.cli.option_warnings import reject_input
 from bkctl.cli.options import GlobalOptions, command_line, global_options
 from bkctl.cli.traits import assert_declared, traits_of
 from bkctl.config.contexts import (
@@ -41,7 +41,7 @@ def resolve_context(options: GlobalOptions) -> Context:
 
     Raises:
         BadInputError: No cluster is specified.
-        click.UsageError: The command makes changes, and the cluster only replaces one whose selection failed.
+        click.UsageError: Options name different clusters, or a more specific selection names none.
     """
     key = _selecting_options(options)
     if key not in options.resolved:
@@ -84,7 +84,7 @@ def _selecting_options(options: GlobalOptions) -> tuple[str | None, str | None, 
 
 
 def _checked(context: Context, options: GlobalOptions) -> Context:
-    """Report the mistakes in a selection, and reject it if the running command could change a fallback."""
+    """Report the mistakes in a selection, and reject it if it is not the cluster that it appears to be."""
     running = click.get_current_context(silent=True)
     if running is None:
         return context
@@ -95,21 +95,24 @@ def _checked(context: Context, options: GlobalOptions) -> Context:
         selecting["-c"] = None if options.bookie_conf is None else str(options.bookie_conf)
     given = [option for option, value in selecting.items() if value]
     if len(given) > 1 and not options.given.isdisjoint({"--context", "--conf"}):
-        note(f"warning: {given[0]} overrides {' and '.join(given[1:])}; the cluster is '{context.label}'")
+        _require_one_cluster(context, given, options)
     failed = context.failed_selection
     if given == ["-c"] and context.is_default:
         failed = f"{options.bookie_conf} has no metadataServiceUri"
-    if is_change():
-        _require_no_fallback(failed)
     if failed:
-        note(f"warning: {failed}, so this reads '{context.label}'")
-    return replace(context, failed_selection=failed, warnings=())
+        reject_input(f"{failed}; name the cluster with -C NAME or -u URI")
+    return replace(context, warnings=())
 
 
-def _require_no_fallback(failed_selection: str) -> None:
-    if failed_selection:
-        message = f"nothing was changed, because {failed_selection}; name the cluster with -C NAME or -u URI"
-        raise click.UsageError(message, click.get_current_context())
+def _require_one_cluster(context: Context, given: list[str], options: GlobalOptions) -> None:
+    """Reject the options that the first of those `given` overrides, if they name another metadata store."""
+    from bkctl.formats.service_uri import is_same_address
+
+    for option in given[1:]:
+        name, conf = (options.context, None) if option == "-C" else (None, options.bookie_conf)
+        other = select_context(None, name, conf, context)  # a file without a cluster yields `context`
+        if not is_same_address(other.metadata_uri, context.metadata_uri):
+            reject_input(f"{given[0]} and {option} name different clusters; leave out one of them")
 
 
 def announce_current_context(name: str, previous: str | None) -> None:
@@ -216,9 +219,7 @@ def metadata_uri_to_change(*, stored: bool = True) -> str:
     store is not writable. The command therefore fails before it prompts or does part of its work.
     """
     assert_declared("--read-only")
-    reject_empty_values()  # a reading command may commit a subscriber
     context = _chosen()
-    _require_no_fallback(context.failed_selection)
     require_target_writable()
     if stored:  # the store then refuses to open during a Pulsar metadata migration
         global_options().changes_metadata = True

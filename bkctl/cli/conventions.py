@@ -15,7 +15,6 @@ from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.name_lists import accept_name_lists
 from bkctl.cli.next_steps import explain_deleted, explain_unreachable
 from bkctl.cli.option_checks import check_options
-from bkctl.cli.option_warnings import warning_of_empty_values
 from bkctl.cli.options import (
     NO_HEADERS,
     QUERY,
@@ -142,12 +141,7 @@ def _add_checks(command: click.Command, name: str) -> None:
                     raise BadInputError(f"--query needs the complete result; leave out --{endless}")
             prepare_query(options)
         check_options(name, arguments)
-        with (
-            warning_of_empty_values(),
-            command_loop(),
-            explain_unreachable(traits_of(command)),
-            explain_deleted(),
-        ):
+        with command_loop(), explain_unreachable(traits_of(command)), explain_deleted():
             return callback(**arguments)
 
     command.callback = invoke

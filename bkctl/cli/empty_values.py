@@ -1,8 +1,7 @@
-"""Finds empty values, as from unset shell variables, which must never select a default for a change.
+"""Rejects empty values, as from unset shell variables, which must never select a default.
 
-The rule covers every option and argument, except those that this module lists. A command that makes or
-previews a change exits with 2, and a reading command warns. The variables that select a cluster, and the
-selection that a shell passes on, are checked where they are resolved; see `Context.failed_selection`.
+The rule covers every option and argument, except those that this module lists. The variables that select a
+cluster are checked where they are resolved; see `Context.failed_selection`.
 """
 
 import os
@@ -11,7 +10,7 @@ from collections.abc import Collection, Iterator, Mapping
 
 import click
 
-from bkctl.cli.option_warnings import NAMES_CLUSTER, given_options, name_of, warn_ambiguous
+from bkctl.cli.option_warnings import NAMES_CLUSTER, given_options, name_of, reject_empty
 
 _MAY_BE_EMPTY = (
     "--reason", "-password", "-b64password",  # data
@@ -34,8 +33,8 @@ _OPTION_OF_TARGET = {
 _Values = Mapping[click.Parameter, list[str]]
 
 
-def find_empty_values(values: _Values, ignored: Collection[str]) -> tuple[str, ...]:
-    """Return the names of the options, arguments and variables that are set, but empty.
+def reject_empty_values(values: _Values, ignored: Collection[str]) -> None:
+    """Raise click.UsageError if an option, an argument, an item of a list or a variable is set, but empty.
 
     Args:
         values: The unconverted words of each parameter, because an empty path would already have become ".".
@@ -54,7 +53,12 @@ def find_empty_values(values: _Values, ignored: Collection[str]) -> tuple[str, .
         key, is_assigned, value = map(str.strip, word.partition("="))
         if is_assigned and not value and key in _OPTION_OF_TARGET and _OPTION_OF_TARGET[key] not in by_name:
             empty.append(f"{key} in --set")
-    return (*empty, *_empty_variables(by_name))
+    empty += _empty_variables(by_name)
+    for name, (parameter, words) in by_name.items():
+        if _is_list(parameter) and any(",," in word for word in words):
+            empty.append(f"an item of {name}")
+    if empty:
+        reject_empty(empty[0])
 
 
 def _may_be_empty(parameter: click.Parameter) -> bool:
@@ -79,10 +83,3 @@ def _empty_variables(given: Collection[str]) -> Iterator[str]:
             continue
         if not _may_be_empty(parameter) and _is_empty(parameter, os.environ[variable]):
             yield variable
-
-
-def warn_of_empty_items(values: _Values) -> None:
-    """Warn about a list such as `a,,b`. It selects no default, but fewer targets than were meant."""
-    for parameter, words in values.items():
-        if _is_list(parameter) and any(",," in word for word in words):
-            warn_ambiguous(f"{name_of(parameter)} has an empty item, which is skipped")

@@ -37,7 +37,7 @@ def why_inapplicable(traits: Traits, option: str) -> str | None:
         return "uses no existing cluster"
     if option == "--timeout":
         return "has no time limit"
-    if option == "--yes" and not traits.changes:  # every change may ask after a warning
+    if option == "--yes" and not traits.changes:  # scripts pass it to every change
         return "never asks for confirmation"
     if option == "--read-only" and traits.changes:
         return "changes only local files"

@@ -42,7 +42,7 @@ def _expanding(callback: Callable[..., Any], name: str, metavar: str) -> Callabl
 
 
 def _on_stdin(metavar: str) -> list[str]:
-    from bkctl.cli.stdin_lists import read_list_lines
+    from bkctl.cli.standard_input import read_stdin_text
+    from bkctl.cli.stdin_lists import parse_list
 
-    lines = read_list_lines(_NOUNS[metavar], commas=metavar == "BOOKIE")
-    return [word for line in lines for word in line.split()]
+    return parse_list(read_stdin_text(_NOUNS[metavar]), "stdin", str, verbatim=metavar == "STREAM")

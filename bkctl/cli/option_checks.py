@@ -9,13 +9,12 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from bkctl.cli.confirm import note
 from bkctl.cli.option_warnings import (
     begin_change,
     given_options,
     name_of,
-    reject_empty_values,
-    warn_ambiguous,
+    query_selects_items,
+    reject_input,
     warn_ignored,
 )
 from bkctl.cli.options import global_options, is_dry_run
@@ -27,7 +26,7 @@ if TYPE_CHECKING:
 _WORDS_KEY = "bkctl.words"  # in `click.Context.meta`: the words that each context has parsed
 
 _EMPTY_PART = re.compile(r"(^|[=,])\s*(,|$)")  # an empty word, assigned value or item
-_SELECTING = ("--filter", "--limit", "--query")
+_ONE_TARGET = re.compile(r"[^-@,][^,]*")  # a word that stands for no list, stdin or file
 
 
 def record_words(context: click.Context, words: Sequence[str]) -> None:
@@ -36,25 +35,26 @@ def record_words(context: click.Context, words: Sequence[str]) -> None:
 
 
 def check_options(command: str, arguments: Mapping[str, Any]) -> None:
-    """Validate the options of the running command, and warn about those without their apparent effect.
+    """Validate the options of the running command, and report those without their apparent effect.
 
-    Raises BadInputError or click.UsageError, and RefusedError if the user stops after a warning.
+    Raises BadInputError or click.UsageError.
     """
     context = click.get_current_context()
     traits = traits_of(context.command)
     changes = traits.changes and traits.changes_if(arguments)
+    if changes:
+        begin_change()
     ignored = _ignored_options(context, command, traits)
-    _check_empty_values(context, ignored, changes=bool(changes))
+    _check_empty_values(context, ignored)
+    _reject_repetitions(context)
+    if changes:
+        _reject_row_selection(context, traits)
     options = global_options()
-    names_columns = (options.columns or options.sort or options.filters) and "--columns" not in ignored
+    names_columns = (options.columns or options.sort) and "--columns" not in ignored
     if changes and names_columns and (columns := _result_columns(context, command, traits)):
         check_columns(columns)
     for option, reason in ignored.items():
         warn_ignored(option, reason)
-    _warn_of_repetitions(context)
-    if changes:
-        _warn_of_selection(traits)
-        begin_change()
 
 
 def check_columns(columns: "Sequence[Column]") -> None:
@@ -67,19 +67,14 @@ def check_columns(columns: "Sequence[Column]") -> None:
     check_row_options(columns, global_options())
 
 
-def _check_empty_values(context: click.Context, ignored: Collection[str], *, changes: bool) -> None:
+def _check_empty_values(context: click.Context, ignored: Collection[str]) -> None:
     values = _given_values(context)
     variables = (each.envvar for each in context.command.params if isinstance(each.envvar, str))
     texts = chain(*values.values(), (os.environ[name] for name in variables if name in os.environ))
-    global_options().empty_values = ()
-    if not any(map(_EMPTY_PART.search, texts)):  # most commands start faster without this import
-        return
-    from bkctl.cli.empty_values import find_empty_values, warn_of_empty_items
+    if any(map(_EMPTY_PART.search, texts)):  # most commands start faster without this import
+        from bkctl.cli.empty_values import reject_empty_values
 
-    global_options().empty_values = find_empty_values(values, ignored)
-    if changes:
-        reject_empty_values()
-        warn_of_empty_items(values)
+        reject_empty_values(values, ignored)
 
 
 def _parse_again(context: click.Context) -> tuple[dict[str, Any], list[click.Parameter]]:
@@ -138,17 +133,30 @@ def _result_columns(context: click.Context, command: str, traits: Traits) -> "Se
     return traits.columns()
 
 
-def _warn_of_selection(traits: Traits) -> None:
-    """Warn about options that seem to select the targets of a change, but only hide its results."""
-    for option in _SELECTING:
-        if option in global_options().given:
-            # A query on a single result extracts a field, as in id=$(bkctl ledger create --query ...).
-            asks = not (option == "--query" and traits.one_row)
-            warn_ambiguous(f"{option} only selects what is printed; it does not limit the change", asks=asks)
+def _reject_row_selection(context: click.Context, traits: Traits) -> None:
+    """Reject the options that appear to select the targets of a change, but would only hide its results."""
+    given = global_options().given
+    selecting = [option for option in ("--filter", "--limit") if option in given]
+    # A query on a single result extracts a field, as in id=$(bkctl ledger create --query ...).
+    has_query = "--query" in given and not traits.one_row
+    if has_query and query_selects_items(by_index=not _has_one_target(context)):
+        selecting.append("this --query")
+    if selecting:
+        reject_input(
+            f"{selecting[0]} would select only what is printed, not what is changed; leave it out, and name"
+            " only the targets that you want, for example by piping a filtered list with -o name"
+        )
 
 
-def _warn_of_repetitions(context: click.Context) -> None:
-    """Warn if a value replaces an earlier one. Options such as -o and -u may override those of an alias."""
+def _has_one_target(context: click.Context) -> bool:
+    values = _given_values(context)
+    arguments = [words for parameter, words in values.items() if isinstance(parameter, click.Argument)]
+    is_single = all(len(words) <= 1 and all(map(_ONE_TARGET.fullmatch, words)) for words in arguments)
+    return is_single and "--all" not in given_options()
+
+
+def _reject_repetitions(context: click.Context) -> None:
+    """Reject a value that replaces an earlier one. Only options such as -o may override an alias's."""
     for parameter, count in Counter(_parse_again(context)[1]).items():
         if count == 1:
             continue
@@ -156,4 +164,4 @@ def _warn_of_repetitions(context: click.Context) -> None:
 
         is_checked = parameter.expose_value or parameter.name in ("columns", "sort", "query")
         if is_checked and takes_value(parameter) and not parameter.multiple:
-            note(f"warning: {name_of(parameter)} is given {count} times, but only the last value counts")
+            reject_input(f"{name_of(parameter)} is given {count} times, but takes one value; give it once")

@@ -1,23 +1,21 @@
-"""Warns about options that have no effect, and about input that may not mean what the user intends.
-
-Both are accepted, because released scripts may contain them. Only an empty value ends a change.
-"""
+"""Reports the options that have no effect, and rejects those among them that appear to select something."""
 
 import logging
 import sys
-from collections.abc import Iterator
-from contextlib import contextmanager
 from dataclasses import dataclass, field
+from typing import NoReturn
 
 import click
 
 from bkctl.cli import confirm
 from bkctl.cli.options import global_options, is_given
-from bkctl.errors import BadInputError
 from bkctl.runtime.log_format import message_line
 from bkctl.runtime.text import one_line
 
 NAMES_CLUSTER = ("--metadata-uri", "--context")
+
+# If one of these were ignored, the command would print or change something other than it appears to.
+_SELECTING = ("--filter", "--limit", "--all", "-n", "--wait", "--mute", "--unmute", "COMMAND")
 
 _KEY = "bkctl.warnings"  # in `click.Context.meta`, which all contexts of a command line share
 
@@ -28,7 +26,6 @@ class _Warnings:
 
     topics: set[str] = field(default_factory=set)
     is_change: bool = False
-    needs_confirmation: bool = False
 
 
 def _warnings() -> _Warnings:
@@ -64,57 +61,53 @@ def warn_ignored(option: str, reason: str) -> None:
     """Warn once that `option` has no effect, if the user has given it.
 
     `option` is the long spelling, and `reason` continues the sentence, as in "without --raw".
+
+    Raises:
+        click.UsageError: The option appears to select something.
     """
+    if option in _SELECTING or (option == "--query" and query_selects_items()):
+        reject_ignored(option, reason)
     if option in given_options() and _is_new(option):
         confirm.note(f"warning: {option} has no effect {reason}")
 
 
-def warn_ambiguous(text: str, *, topic: str = "", asks: bool = True) -> None:
-    """Explain what an input really means, once for each `topic`. A change on a terminal then asks first.
+def reject_ignored(option: str, reason: str) -> None:
+    """Raise click.UsageError if the user has given `option`. The arguments are those of `warn_ignored`."""
+    if option in given_options():
+        reject_input(f"{option} has no effect {reason}; leave it out")
 
-    --quiet does not suppress this, because the command may work on other objects than the user expects.
-    """
-    if _is_new(topic or text):
+
+def reject_empty(name: str) -> NoReturn:
+    """Raise click.UsageError for an empty option, argument or variable."""
+    reject_input(f"{name} is empty; give it a value, or leave it out")
+
+
+def reject_input(reason: str) -> NoReturn:
+    """Raise click.UsageError before the running command has acted."""
+    message = f"nothing was changed, because {reason}" if is_change() else reason
+    raise click.UsageError(message, click.get_current_context())
+
+
+def query_selects_items(*, by_index: bool = True) -> bool:
+    """Return whether --query filters or slices a list, or with `by_index`, picks an element of one."""
+    if (query := global_options().query) is None:
+        return False
+    from bkctl.cli.query import selects_items
+
+    return selects_items(query, by_index=by_index)
+
+
+def warn_ambiguous(text: str, *, asks: bool = True) -> None:
+    """Explain what an input really means."""
+    if _is_new(text):
         sys.stderr.write(message_line(sys.stderr, logging.WARNING, one_line(f"warning: {text}")))
-        _warnings().needs_confirmation |= asks
-        _confirm_if_needed()
-
-
-def reject_empty_values() -> None:
-    """Raise click.UsageError if the running command, which is about to make a change, has an empty value."""
-    if empty := global_options().empty_values:
-        message = f"nothing was changed, because {empty[0]} is empty; give it a value, or leave it out"
-        raise click.UsageError(message, click.get_current_context())
-
-
-@contextmanager
-def warning_of_empty_values() -> Iterator[None]:
-    """Run a command, and then warn about its empty values, unless it has rejected its input itself."""
-    options = global_options()
-    try:
-        yield
-    except BadInputError, click.UsageError:
-        options.empty_values = ()
-        raise
-    finally:
-        for name in options.empty_values:
-            if name not in NAMES_CLUSTER:  # the selection warns of these, and names the cluster that is read
-                confirm.note(f"warning: {name} is empty; give it a value, or leave it out")
 
 
 def begin_change() -> None:
-    """Have the user confirm the earlier and later ambiguous inputs. Raises RefusedError."""
+    """Record that the running command makes or previews a change."""
     _warnings().is_change = True
-    _confirm_if_needed()
 
 
 def is_change() -> bool:
     """Return whether the running command makes or previews a change."""
     return _warnings().is_change
-
-
-def _confirm_if_needed() -> None:
-    warnings = _warnings()
-    if warnings.is_change and warnings.needs_confirmation:
-        warnings.needs_confirmation = False
-        confirm.confirm_warning()

@@ -49,7 +49,6 @@ class GlobalOptions:
 
     arguments: tuple[str, ...] = ()  # the whole command line; in the REPL it differs from sys.argv
     given: frozenset[str] = frozenset()  # the long spellings of the options that are not inherited
-    empty_values: tuple[str, ...] = ()  # the names of the empty options; see `cli.empty_values`
     context: str | None = None
     metadata_uri: str | None = None
     bookie_conf: Path | None = None

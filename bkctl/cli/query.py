@@ -57,6 +57,12 @@ def item_fields(expression: str) -> set[str]:
     return names if "items" in names else set()
 
 
+def selects_items(expression: str, *, by_index: bool) -> bool:
+    """Return whether a valid expression filters or slices a list, or with `by_index`, picks an element."""
+    selecting = {"filter_projection", "slice", *(["index"] if by_index else [])}
+    return any(node["type"] in selecting for node in _nodes(jmespath.compile(expression).parsed))
+
+
 class _Unjoined(Functions):  # type: ignore[misc]  # jmespath has no annotations
     """Leaves the parts of `join` separate, so that each item's part can be found in the result."""
 

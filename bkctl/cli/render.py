@@ -64,9 +64,22 @@ def emit_checks(kind: str, rows: Iterable[Row], columns: Sequence[Column]) -> No
 
 
 def check_row_options(columns: Sequence[Column], options: GlobalOptions) -> None:
-    """Raise BadInputError if --columns, --filter or --sort does not fit the columns."""
+    """Raise BadInputError if --columns, --filter, --sort or --query does not fit the columns."""
     named_columns(options.columns, columns)
     RowSelection(columns, options)
+    _require_queried_columns(columns, options)
+
+
+def _require_queried_columns(columns: Sequence[Column], options: GlobalOptions) -> None:
+    """Reject a query on a column that --columns removes, because its conditions would compare null."""
+    if options.query is None or not options.columns:
+        return
+    from bkctl.cli.query import item_fields
+
+    printed = {column.key for column in named_columns(options.columns, columns)}
+    omitted = {column.key for column in columns} - printed
+    if names := ", ".join(sorted(omitted & item_fields(options.query))):
+        raise BadInputError(f"--query would see null for {names}; add that to --columns")
 
 
 def emit_count(kind: str, key: str, count: int) -> None:
@@ -125,6 +138,7 @@ class RowWriter:
         form = options.output or default
         self._format: RowFormat
         if options.query is not None:
+            _require_queried_columns(columns, options)
             self._format = QueryFormat(kind, columns, options, stream)
         elif form in DATA_FORMATS:
             self._format = DATA_FORMATS[form](kind, columns, options, stream)

@@ -75,9 +75,9 @@ class Traits:
         columns: Returns its columns, which the shell completes for --columns, --sort and --filter. A changing
             command must declare them, because these options are checked before the change.
         plan_columns: Returns the columns of its dry run, if they differ.
-        ignores: The options that cause a warning, because they have no effect in some combination. If that
-            depends on a value or on the cluster, the command calls `option_warnings.warn_ignored` itself. The
-            rules for options that several commands share are in `ignored_options`.
+        ignores: The options that have no effect in some combination; `option_warnings.warn_ignored` warns
+            about them or rejects them. If that depends on a value or on the cluster, the command calls it
+            itself. The rules for options that several commands share are in `ignored_options`.
         also_uses: The global options that have an effect, although the other traits exclude them.
         mistaken_as: The unknown commands for which it is suggested, such as those of similar tools. One
             below another noun is found only if `app._SEARCHED_NOUNS` names this command's noun.

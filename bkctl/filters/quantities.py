@@ -5,9 +5,6 @@ undefined values are not. Every command imports this module, so it must not impo
 """
 
 import re
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
-from contextvars import ContextVar
 from datetime import UTC, datetime, timedelta
 
 from bkctl.errors import BadInputError
@@ -17,28 +14,6 @@ UNIT_MS = {"ms": 1, "s": 1_000, "m": 60_000, "h": 3_600_000, "d": 86_400_000, "w
 _DURATION_S_MAX = 1_000_000 * 7 * 86_400
 _INT64_MAX = 2**63 - 1
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
-
-_warn: ContextVar[Callable[[str], None] | None] = ContextVar("duration warnings", default=None)
-
-
-@contextmanager
-def duration_warnings(report: Callable[[str], object]) -> Iterator[None]:
-    """Pass a warning to `report` once for each duration such as `6M` that the block parses.
-
-    `M` means minutes here, but months in other programs, so an age may select far more than was intended.
-    """
-    reported: set[str] = set()
-
-    def warn(warning: str) -> None:
-        if warning not in reported:
-            reported.add(warning)
-            report(warning)
-
-    token = _warn.set(warn)
-    try:
-        yield
-    finally:
-        _warn.reset(token)
 
 
 def parse_duration_s(text: str, *, bare_unit: str | None = "s") -> float:
@@ -50,9 +25,10 @@ def parse_duration_s(text: str, *, bare_unit: str | None = "s") -> float:
     seconds = None
     if re.fullmatch(rf"(?:{term}){{1,6}}", word):
         seconds = sum(float(number) * (UNIT_MS[unit] / 1000) for number, unit in re.findall(term, word))
-        if re.search("M(?![sS])", text) and (warn := _warn.get()) is not None:
-            warn(
-                f"the M in '{text.strip()}' means minutes, not months; use m for minutes, or 30d for a month"
+        if re.search("M(?![sS])", text):
+            raise BadInputError(
+                f"the M in '{text.strip()}' may mean months or minutes; write {word} for minutes, or use"
+                " days, as in 30d"
             )
     elif bare_unit is not None and (number := _number(word)) is not None:
         seconds = number * (UNIT_MS[bare_unit] / 1000)
@@ -99,12 +75,17 @@ def parse_ratio(text: str) -> float:
     return _checked(_number(text), 1, text, "ratio", "0 to 1, or 0% to 100%")
 
 
+def is_duration(text: str) -> bool:
+    """Return whether a time is given as a duration before now. A bare number is none, but may be a date."""
+    return re.fullmatch(r"[0-9.][0-9.smhdw]*[a-y]", text.strip().lower()) is not None
+
+
 def parse_since(text: str, now_ms: int) -> int:
     """Parse a duration before `now_ms`, or an ISO 8601 time (UTC by default), into milliseconds since 1970.
 
     Raises BadInputError.
     """
-    if re.fullmatch(r"[0-9.][0-9.smhdw]*[a-y]", text.strip().lower()):  # a bare number may be a date
+    if is_duration(text):
         return now_ms - parse_duration_ms(text)
     try:
         moment = datetime.fromisoformat(text.strip())

@@ -115,10 +115,8 @@ class ClusterCheck:
                 self._compare(known.instance_id, found)
             elif found not in lineage_of(known.instance_id):
                 self._require_unprotected(found)
-        except WrongClusterError as error:
-            if not known.enforced:  # earlier releases allowed such a context beside a protected one
-                self.warn(str(error))
-            elif not self.selected.pin.instance_id:  # a shell keeps its cluster if the context changes
+        except WrongClusterError:
+            if not self.selected.pin.instance_id:  # a shell keeps its cluster if the context changes
                 raise
             return
         if not self._stores:

@@ -20,7 +20,6 @@ from textual.geometry import Size
 from textual.widgets import Input, Static
 
 from bkctl.errors import BadInputError, BkctlError
-from bkctl.filters.quantities import duration_warnings
 from bkctl.filters.search import invert_filter
 from bkctl.monitoring.causes import incidents_of
 from bkctl.monitoring.entries.api import EntryLogs
@@ -508,15 +507,9 @@ class TopApp(TopHost):
 
         The ledger screen applies it only when it is submitted, because that starts a scan.
         """
-
-        def warn(warning: str) -> None:
-            if asked:
-                self.notify(warning, severity="warning", timeout=10, markup=False)
-
         if asked or not isinstance(self._view, Ledgers):
             try:
-                with duration_warnings(warn):
-                    self._view.filter_by(text)
+                self._view.filter_by(text)
             except BadInputError as error:
                 if asked:
                     self.notify(str(error), severity="error", markup=False)

@@ -287,8 +287,8 @@ def _show_ledgers(row: dict[str, Any]) -> None:
     print()
     plain = GlobalOptions(color=options.color)
     ledgers = RowWriter("LedgerList", _LEDGER_COLUMNS, plain, stream=sys.stdout)
-    shown = row["ledgers"][: options.limit or screen_limit(_SHOWN)]
+    shown = row["ledgers"][: screen_limit(_SHOWN)]
     ledgers.write(shown)
     ledgers.end()
     if row["left"] > len(shown):
-        print(f"… and {row['left'] - len(shown):,} more; --limit shows them")
+        print(f"… and {row['left'] - len(shown):,} more; -o json lists them")

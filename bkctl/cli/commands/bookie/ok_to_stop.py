@@ -11,7 +11,6 @@ from bkctl.cli.context import metadata_uri
 from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.options import Output, global_options
 from bkctl.cli.render import Column, RowWriter, emit, print_line, screen_limit
-from bkctl.cli.rows.options import warn_unused
 from bkctl.cli.run_admin import run_admin
 from bkctl.cli.shared.symbols import status_symbol
 from bkctl.cli.traits import Traits
@@ -213,8 +212,6 @@ def _show(row: Mapping[str, Any], explain: bool) -> None:
         writer = RowWriter("LedgerList", _LEDGER_COLUMNS, options, stream=sys.stdout)
         writer.write(shown)
         writer.end()
-    else:
-        warn_unused("because no ledger blocks the stop", ("--filter", "--sort"))
     if len(shown) < row["blocking"]:
         print_line(f"… and {row['blocking'] - len(shown):,} more; --limit shows them")
 

@@ -2,6 +2,7 @@
 
 import shutil
 import tempfile
+from contextlib import suppress
 from pathlib import Path
 from typing import Annotated, Any
 
@@ -12,15 +13,13 @@ from bkctl.cli.app import CommandGroup
 from bkctl.cli.context import metadata_uri, metadata_uri_to_change, resolve_context
 from bkctl.cli.description import Description, emit_descriptions, emit_sentences, fields_of
 from bkctl.cli.event_loop import run
-from bkctl.cli.option_warnings import warn_ambiguous
 from bkctl.cli.options import global_options, is_dry_run
 from bkctl.cli.render import Column, emit
 from bkctl.cli.rows.options import has_row_options
 from bkctl.cli.shared.cluster_identity import identity_row
 from bkctl.cli.traits import CLUSTER_OPTIONS, Ignored, Traits
 from bkctl.config.contexts import Context, read_contexts
-from bkctl.config.instances import lineage_of, read_replacements
-from bkctl.errors import RefusedError
+from bkctl.errors import NoClusterError, RefusedError
 from bkctl.runtime.advice import Command
 
 app = CommandGroup("Inspect a cluster, or run one on this machine.")
@@ -193,12 +192,25 @@ app.commands_of("bkctl.cli.commands.metadata.removal", "nuke")
     columns=lambda: _INIT_COLUMNS,
     mistaken_as=("cluster bootstrap", "cluster setup", "bootstrap", "setup"),
 )
-def init() -> None:
+def init(
+    confirmed: Annotated[
+        str | None,
+        typer.Option(
+            "--confirm",
+            metavar="ID",
+            help="Create a new cluster although the store has lost the one with this instance id.",
+        ),
+    ] = None,
+) -> None:
     """Create the cluster's metadata. An existing cluster is not changed.
 
     `bkctl cluster init -u 'zk://h1:2181;h2:2181/ledgers'`
+
+    If a context expects a cluster that the store has lost, the command exits with 4, because you may need
+    'bkctl metadata restore' instead.
     """
     uri = metadata_uri_to_change()
+    require_no_lost_cluster(uri, confirmed)
     if is_dry_run():
         from bkctl.operations.metadata.new_cluster import check_store
 
@@ -228,22 +240,23 @@ def info() -> None:
 async def initialize_cluster(uri: str) -> dict[str, Any]:
     from bkctl.operations.metadata.new_cluster import create_cluster
 
-    lost = _undeleted_cluster()
     created = await create_cluster(uri)
-    row = {**await identity_row(uri), "created": created}
-    if created and lost not in ("", row["instance_id"]):
-        warn_ambiguous(
-            f"the new cluster replaces {lost}, which bkctl has not deleted; if the store has lost its data,"
-            " stop all bookies now, because Apache bookies delete the ledgers that it does not list; then"
-            f" run '{Command('cluster nuke')}' and '{Command('metadata restore FILE')}'",
-            asks=False,
-        )
-    return row
+    return {**await identity_row(uri), "created": created}
 
 
-def _undeleted_cluster() -> str:
-    """Return the id of the cluster that the context expects, or "" if it has none or bkctl has deleted it."""
-    from bkctl.cli.cluster_check import reached_instance_id
+def require_no_lost_cluster(uri: str, confirmed: str | None = None) -> None:
+    """Raise RefusedError if the store lacks the cluster of a context, unless its id is `confirmed`."""
+    from bkctl.cli.cluster_check import expected_instance_ids
 
-    lineage = lineage_of(reached_instance_id())
-    return lineage[-1] if lineage and lineage[-1] not in read_replacements() else ""
+    expected = expected_instance_ids()
+    if not expected or confirmed in expected:
+        return
+    with suppress(NoClusterError):
+        if run(identity_row(uri))["instance_id"]:
+            return
+    raise RefusedError(
+        f"nothing was changed, because the store no longer has the cluster {expected[0]}, which bkctl has not"
+        " deleted, and Apache bookies would delete the ledgers that a new cluster does not list; check the"
+        f" address, or restore a backup with '{Command('metadata restore FILE')}'; to give up that cluster,"
+        f" stop its bookies and run: {Command('cluster init --confirm', expected[0])}"
+    )

@@ -28,7 +28,7 @@ from bkctl.cli.context import metadata_uri_to_change
 from bkctl.cli.description import emit_sentences
 from bkctl.cli.event_loop import run
 from bkctl.cli.operation_events import show_notice
-from bkctl.cli.option_warnings import warn_ambiguous, warn_ignored
+from bkctl.cli.option_warnings import given_options, reject_ignored, reject_input
 from bkctl.cli.options import is_dry_run
 from bkctl.cli.render import Column, Row
 from bkctl.cli.shared.entry_source import EntrySource, how_to_write
@@ -165,19 +165,19 @@ def _parse_arguments(
 
 
 def _leading_ledger(words: list[str]) -> LedgerId | None:
-    """Return the ledger that precedes the files, if any. An existing file of that name takes precedence."""
+    """Return the ledger that precedes the files, if any. It must not also be the name of a file."""
     if len(words) < 2:
         return None
     try:
         ledger_id = parse_ledger_id(words[0])
     except BadInputError:
         return None
-    if not os.path.lexists(words[0]):
-        return ledger_id
-    warn_ambiguous(
-        f"'{words[0]}' means the file of that name; for the ledger, write {ledger_id:#x}", asks=False
-    )
-    return None
+    if os.path.lexists(words[0]):
+        reject_input(
+            f"'{words[0]}' names both a ledger and a file; write {ledger_id:#x} for the ledger, or"
+            f" ./{words[0]} for the file"
+        )
+    return ledger_id
 
 
 _COLUMNS: list[Column] = [
@@ -207,13 +207,17 @@ async def _check(uri: str, wanted: "NewLedger", existing: LedgerId | None, keep_
 async def _claim(
     ledgers: "LedgerManager", ledger_id: LedgerId, wanted: "NewLedger"
 ) -> Versioned[LedgerMetadata]:
-    """Claim an existing ledger, and warn about options that differ from its fixed properties."""
+    """Claim an existing ledger, unless an option differs from its fixed properties."""
     from bkctl.operations.ledgers.create import claim_ledger
 
-    claimed = await claim_ledger(
+    if not given_options().isdisjoint({"--ensemble", "--write-quorum", "--ack-quorum", "--digest"}):
+        _require_properties(ledger_id, (await ledgers.read(ledger_id)).value, wanted)
+    return await claim_ledger(
         ledgers, ledger_id, wanted.password, wanted.custom_metadata, dry_run=is_dry_run()
     )
-    metadata = claimed.value
+
+
+def _require_properties(ledger_id: LedgerId, metadata: LedgerMetadata, wanted: "NewLedger") -> None:
     for option, given, actual in (
         ("--ensemble", wanted.ensemble, metadata.ensemble_size),
         ("--write-quorum", wanted.write_quorum, metadata.write_quorum_size),
@@ -221,8 +225,7 @@ async def _claim(
         ("--digest", wanted.digest_type.name, getattr(metadata.digest_type, "name", None)),
     ):
         if given != actual:
-            warn_ignored(option, f"on an existing ledger; ledger {ledger_id} was created with {actual}")
-    return claimed
+            reject_ignored(option, f"on ledger {ledger_id}, which was created with {actual}")
 
 
 async def _write(

@@ -11,7 +11,7 @@ from typing import Annotated, Any
 import typer
 
 from bkctl.cli.commands.bookie.app import bookie_rows, show
-from bkctl.cli.commands.cluster.app import init, initialize_cluster
+from bkctl.cli.commands.cluster.app import init, initialize_cluster, require_no_lost_cluster
 from bkctl.cli.commands.metadata.removal import remove_cluster
 from bkctl.cli.commands.shell.prompt import confirm_prompt
 from bkctl.cli.commands.shell.settings import (
@@ -116,6 +116,7 @@ def initnewcluster() -> None:
     if uses_bkctl_output():
         init()
         return
+    require_no_lost_cluster(uri)
     row = run(initialize_cluster(uri))
     root = _root(uri)
     if not row["created"]:
@@ -161,6 +162,8 @@ def metaformat(
     try:
         instance_id = run(identity_row(uri))["instance_id"]
     except NoClusterError:
+        if not (not_interactive and force):  # these flags give up whatever cluster is there
+            require_no_lost_cluster(uri)
         run(initialize_cluster(uri))
     else:
         question = "Ledger root already exists. Are you sure to format bookkeeper metadata?"

@@ -18,6 +18,7 @@ from bkctl.cli.context import (
     resolve_context,
     select_configured_uri,
 )
+from bkctl.cli.option_warnings import reject_empty
 from bkctl.cli.options import global_options
 from bkctl.errors import BadInputError
 from bkctl.types import LedgerId
@@ -78,33 +79,33 @@ def cluster_uri() -> str:
     The order of precedence is -u or -C, a configuration named by a flag, the cluster of `repl` or `top`, the
     BKCTL_* variables, BOOKIE_CONF, and the current context.
     """
-    _use_configured_cluster(to_change=False)
+    _use_configured_cluster()
     return metadata_uri()
 
 
 def cluster_uri_to_change() -> str:
     """Return the URI like `cluster_uri`, but raise RefusedError if the context is read-only."""
-    _use_configured_cluster(to_change=True)
+    _use_configured_cluster()
     return metadata_uri_to_change()
 
 
-def _use_configured_cluster(*, to_change: bool) -> None:
+def _use_configured_cluster() -> None:
     from bkctl.config.bookie import load_bookie_settings
 
     options, conf = global_options(), configuration()
     if conf is None and os.environ.get("BOOKIE_CONF") == "" and inherited_selection(options) is None:
         if resolve_context(options).is_default:  # here, the variable would precede the current context
-            options.empty_values = tuple(dict.fromkeys((*options.empty_values, "BOOKIE_CONF")))
+            reject_empty("BOOKIE_CONF")
         return
     if conf is None or options.client_conf:
         return
     named = shell_settings().conf or options.bookie_conf
-    # An empty value also precedes BOOKIE_CONF, so that a change is rejected instead of falling back.
+    # An empty value also precedes BOOKIE_CONF, so that it is rejected instead of falling back.
     selections = (
         options.metadata_uri, options.context, inherited_selection(options),
         os.environ.get("BKCTL_METADATA_URI"), os.environ.get("BKCTL_CONTEXT"),
     )  # fmt: skip
-    is_selected = any(each is not None for each in selections) if to_change else any(selections)
+    is_selected = any(each is not None for each in selections)
     if not (options.metadata_uri or options.context) and (named or not is_selected):
         if uri := load_bookie_settings(conf, {}).metadata_uri:
             select_configured_uri(options, uri)
