@@ -18,7 +18,7 @@ def require_unambiguous(key: str, symbol: str, text: str, keys: Collection[str])
             f"a time before '{text}' ago is a greater age, so this can be read both ways; use {older} or"
             f" {newer}, or a date"
         )
-    if key == "age" and is_order and re.fullmatch(r"[0-9.]*[1-9][0-9.]*", text[:100]):
+    if key == "age" and is_order and re.fullmatch(r"[0-9.]+", text.strip("0.")):
         raise BadInputError(f"an age needs a unit, as in {text[:100]}d or {text[:100]}s")
     if key in ("ledger_id", "entry_id") and symbol in ("=", "!=") and "," in text:
         raise BadInputError(

@@ -81,24 +81,47 @@ def test_a_context_follows_only_its_own_cluster_through_a_replacement(site, sele
     assert (site.run(f"-C staging {CHANGE}").code, site.run(f"-C prod {CHANGE}").code) == (4, 0)
 
 
-@pytest.mark.parametrize("init", ["cluster init", "shell initnewcluster", "shell metaformat -n -f"])
-@pytest.mark.parametrize("is_lost", [True, False])
-def test_a_new_cluster_warns_only_if_its_predecessor_was_lost(site, init, is_lost):
+def lose_cluster(site):
+    """Give the cluster `a` a context and a backup, delete its store, and return its id."""
     site.done("context add prod {a}")
     site.done("metadata backup {work}/a.gz")
     former = site.id_of("a")
-    if is_lost:
-        for path in (site.directory / "a").iterdir():
-            path.unlink()
-    else:
-        site.done(f"cluster nuke --confirm {former}")
-    err = site.done(init).err
-    assert (f"replaces {former}" in err) == ("metadata restore FILE" in err) == is_lost
-    assert "warning" not in site.done("cluster init").err
-    site.done(f"cluster nuke --confirm {site.id_of('a')}")
+    for path in (site.directory / "a").iterdir():
+        path.unlink()
+    return former
+
+
+@pytest.mark.parametrize(
+    "init",
+    [
+        "cluster init", "cluster init --yes", "cluster init --dry-run", "cluster init --confirm other",
+        "cluster init -u {a}", "shell initnewcluster", "shell initnewcluster -o json", "shell metaformat -n",
+    ],
+)  # fmt: skip
+def test_a_lost_cluster_is_not_replaced_and_can_be_restored(site, init):
+    former = lose_cluster(site)
+    result = site.run(init)
+    assert (result.code, list((site.directory / "a").iterdir())) == (4, [])
+    assert ("metadata restore FILE" in result.err, f"init --confirm {former}" in result.err) == (True, True)
     site.done("metadata restore {work}/a.gz --yes")
-    assert "warning" not in site.done(CHANGE).err
+    assert "already exists" in site.done("cluster init").err
+    site.done(CHANGE)
     assert site.id_of("a") == former
+
+
+@pytest.mark.parametrize("init", ["cluster init --confirm ID", "shell metaformat -n -f"])
+def test_a_lost_cluster_is_replaced_with_consent(site, init):
+    former = lose_cluster(site)
+    assert "warning" not in site.done(init.replace("ID", former)).err
+    site.done(CHANGE)
+    assert site.id_of("a") != former
+
+
+@pytest.mark.parametrize("init", ["cluster init", "shell initnewcluster", "shell metaformat -n"])
+def test_a_deleted_cluster_is_replaced_without_consent(site, init):
+    site.done("context add prod {a}")
+    site.done(f"cluster nuke --confirm {site.id_of('a')}")
+    assert "warning" not in site.done(init).err
 
 
 def test_a_context_follows_a_format_by_the_library(site):
@@ -237,10 +260,11 @@ def test_the_protection_of_an_earlier_release_applies_before_and_after_its_first
     assert site.run(f"-u {{tunnel}} {CHANGE}").code == 4
 
 
-def test_an_old_context_of_a_protected_cluster_warns_until_it_is_accepted(site):
+def test_an_old_context_of_a_protected_cluster_is_rejected_until_it_is_accepted(site):
     write_old_contexts(site, prod=("a", True), admin=("a", False))
     site.done("ledger list")
-    assert "bkctl context accept admin" in site.done(f"-C admin {CHANGE}").err
+    result = site.run(f"-C admin {CHANGE}")
+    assert (result.code, "bkctl context accept admin" in result.err) == (4, True)
     site.done(f"-u {{a}} {CHANGE}")
     site.done("context accept admin")
     assert "warning" not in site.done(f"-C admin {CHANGE}").err

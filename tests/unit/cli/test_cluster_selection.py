@@ -42,7 +42,8 @@ pytestmark = pytest.mark.slow
 OPTIONS = ("-u", "-C", "-c")
 DEFAULTS = ("BKCTL_METADATA_URI", "BKCTL_CONTEXT", "current", "BOOKIE_CONF")
 OF_SHELL = ("use", "repl -u", "repl -C", "repl -c")
-PAIRS = list(itertools.combinations((*OPTIONS, *OF_SHELL, *DEFAULTS), 2))  # the first of each pair wins
+WAYS = (*OPTIONS, *OF_SHELL, *DEFAULTS)
+PAIRS = [pair for pair in itertools.combinations(WAYS, 2) if pair[1] not in OPTIONS]  # the first one wins
 DELETE = ["ledger", "delete", "1", "--confirm", "1"]
 
 WITHOUT_STORE = {name for name, change in CHANGES.items() if not change.opens_store}
@@ -61,6 +62,30 @@ LINES = {
     "cluster rolling-restart": "cluster rolling-restart --exec true,{{bookie}}",
     "metadata backup": "metadata backup {work}/new.gz",
     **SHELL_LINES,
+}
+
+# These work on a bookie's files or on this user's records, or report the error as their result.
+LOCAL_READS = (
+    "bookie config", "bookie du", "bookie id", "bookie init", "cluster bookie logs", "context show",
+    "cookie diff", "cookie generate", "debug bundle", "doctor", "entrylog", "gc explain", "undo",
+    "shell activeledgers", "shell check-db", "shell cookie_generate", "shell help", "shell initbookie",
+    "shell lastmark", "shell ledger", "shell listfiles", "shell localconsistency", "shell read",
+)  # fmt: skip
+READS = {
+    " ".join(node.path): node
+    for node in NODES
+    if not isinstance(node.command, click.Group) and not " ".join(node.path).startswith(LOCAL_READS)
+    if traits_of(node.command).cluster and not traits_of(node.command).changes
+}
+READ_ARGUMENTS = {
+    **{f"ledger {verb}": "1" for verb in ("show", "read", "verify", "replicas", "owner")},
+    "ledger export": "1 --to {work}/new.tar",
+    "metadata diff": "{work}/own.gz",
+    "cookie show": "a",
+    "pulsar why": "1",
+    "top": "--once",
+    "repl": "-e 'ledger list'",
+    "exporter": "--host 127.0.0.1 --port 0",
 }
 
 
@@ -245,13 +270,22 @@ def test_a_complete_change_ignores_a_switch_of_the_current_context(two, monkeypa
 
 @pytest.mark.parametrize("fallback", ["current", "BOOKIE_CONF"])
 @pytest.mark.parametrize("way", [*OPTIONS, *OF_SHELL, *DEFAULTS[:2]])
-def test_an_empty_selection_changes_no_other_cluster(two, tmp_path, way, fallback):
+def test_an_empty_selection_reaches_no_other_cluster(two, tmp_path, way, fallback):
     (tmp_path / ".conf").touch()
     for words in DELETE, ["shell", "deleteledger", "-l", "1", "-f"]:
         assert (two.run(words, {way: "", fallback: "other"}).code, two.changed()) == (2, [])
-    if way != "use":
-        read = two.run(["ledger", "list"], {way: "", fallback: "other"})
-        assert (read.code, "warning: " in read.err) == (0, True)
+    for words in ["ledger", "list"], ["shell", "listledgers"]:
+        read = two.run(words, {way: "", fallback: "other"})
+        assert (read.code, read.out) == (2, "")
+
+
+@pytest.mark.parametrize(("first", "second"), itertools.combinations(OPTIONS, 2))
+def test_two_options_must_name_the_same_cluster(two, first, second):
+    for words in DELETE, ["ledger", "list"]:
+        result = two.run(words, {first: "meant", second: "other"})
+        assert (result.code, result.out, two.changed()) == (2, "", [])
+        assert f"{first} and {second} name different clusters" in result.err
+    assert (two.run(DELETE, {first: "meant", second: "meant"}).code, two.changed()) == (0, ["meant"])
 
 
 @pytest.mark.parametrize(
@@ -317,7 +351,8 @@ XARGS = "ledger show 1 -o name | xargs bkctl ledger delete --confirm 1"
         ({"-c": "meant", "current": "other"}, XARGS),
         *(
             ({winner: "meant", loser: "other"}, XARGS)
-            for winner, loser in itertools.combinations(OPTIONS + DEFAULTS, 2)
+            for winner, loser in PAIRS
+            if {winner, loser}.isdisjoint(OF_SHELL)
         ),
         ({"current": "meant"}, "!bkctl context use other\nledger delete 1 --confirm 1 | version"),
         (
@@ -364,13 +399,6 @@ def test_the_last_object_of_the_shells_cluster_is_not_changed_on_another(two, bk
     line = "ledger show 1; ledger delete $_ --confirm 1 -C"
     assert (bkctl("repl", "-C", "meant", "-e", f"{line} other").code, two.changed()) == (2, [])
     assert (bkctl("repl", "-C", "meant", "-e", f"{line} meant").code, two.changed()) == (0, ["meant"])
-
-
-def test_an_empty_selection_allows_reads_of_a_changing_command_but_no_commit(two, bkctl):
-    assert bkctl("context", "use", "other").code == 0
-    assert bkctl("autorecovery", "delay", "-C", "").code == 0
-    commit = bkctl("log", "read", "orders", "--subscriber", "s", "-C", "")
-    assert (commit.code, "nothing was changed" in commit.err) == (2, True)
 
 
 STREAM_CHANGES = [
@@ -457,11 +485,21 @@ def test_the_files_of_a_protected_cluster_are_protected_whatever_is_selected(two
     assert cluster.files() == before
 
 
-def test_another_cluster_can_be_read_with_a_warning_and_changed_once_it_is_accepted(two):
+@sweep("command", READS, every=6)
+def test_every_reading_command_rejects_another_cluster_at_the_address_of_its_context(two, cluster, command):  # noqa: F811
+    line = f"{command} {READ_ARGUMENTS[command]}" if command in READ_ARGUMENTS else None
+    words = shlex.split((line or generated_line(READS[command])).format(work=cluster.work))
+    if command == "metadata diff":
+        assert two.run(["metadata", "backup", words[-1]], {"-C": "meant"}).code == 0
     two.add_context("meant", two.uris["meant"])
     two.redirect()
-    read = two.bkctl("ledger", "list")
-    assert (read.code, read.err.count("warning: context 'meant' belongs to")) == (0, 1)
+    result = two.run([*words, "--timeout", "20"], {"-C": "meant"})
+    assert (result.code, result.out, "context accept meant another" in result.err) == (4, "", True), result
+
+
+def test_another_cluster_can_be_used_once_it_is_accepted(two):
+    two.add_context("meant", two.uris["meant"])
+    two.redirect()
     assert two.bkctl("log", "read", "orders", "--subscriber", "me").code == 4
     assert two.run_in_top(DELETE, {"current": "meant"}).code == 4
     assert two.bkctl("context", "accept", "meant", "mistyped").code == 4

@@ -1,4 +1,4 @@
-"""An empty value, as from an unset variable, never selects a default for a change."""
+"""An empty value, as from an unset variable, never selects a default."""
 
 import copy
 import dataclasses
@@ -94,7 +94,7 @@ def test_a_change_rejects_an_empty_value_of_every_option_and_argument(cluster, t
         (f"{DELETE_STREAM} --namespace '' --dry-run", "--namespace"),
         (f"repl -e \"{DELETE_STREAM} --namespace ''\"", "--namespace"),
         (f"repl -u {{uri}} -e \"{DELETE_STREAM} -C ''\"", "--context"),
-        ("log read orders --subscriber me --namespace ''", "--namespace"),
+        ("ledger delete 1,,3 --confirm 2", "an item of LEDGER"),
         ("shell -conf '' deleteledger -l 1 -f", "-conf"),
         ("shell deleteledger -ledgerid= -f", "--ledgerid"),
         ("shell recover , -f", "BOOKIE"),
@@ -116,7 +116,7 @@ def test_an_empty_root_of_a_java_flag_is_rejected(cluster):
 def test_an_empty_variable_is_rejected_unless_the_option_is_given(cluster, monkeypatch):
     monkeypatch.setenv("BKCTL_LOG_NAMESPACE", "")
     assert_rejected(cluster, DELETE_STREAM, "BKCTL_LOG_NAMESPACE")
-    assert run(cluster, "log list -o name").out == "orders\n"
+    assert run(cluster, "log list -o name").code == 2
     assert run(cluster, f"{DELETE_STREAM} --namespace /logs").code == 0
 
 
@@ -127,7 +127,7 @@ def test_an_empty_bookie_conf_does_not_select_the_current_context_for_a_shell_co
     monkeypatch.setenv("BOOKIE_CONF", "")
     result = bkctl("shell", "autorecovery", "-disable")
     assert (result.code, "because BOOKIE_CONF is empty" in result.err) == (2, True)
-    assert bkctl("shell", "whatisinstanceid").code == 0
+    assert bkctl("shell", "whatisinstanceid").code == 2
     assert bkctl("-C", "current", "shell", "autorecovery", "-disable").code == 0
 
 
@@ -140,7 +140,6 @@ def test_an_empty_bookie_conf_does_not_select_the_current_context_for_a_shell_co
         "ledger delete 1,3, --confirm 2",
         "ledger delete ,1,3 --confirm 2",
         "log create ,",
-        f"{DELETE_STREAM} --namespace '' --namespace /logs",
         "bookie maintenance start d --reason '' --dry-run",
         "bookie config set bookieId= -c {work}/f.conf --yes",
         "bookie format -c {work}/f.conf --set indexDirectories= --dry-run",
@@ -153,28 +152,20 @@ def test_an_empty_value_that_selects_no_default_is_accepted(cluster, line):
     assert (result.code, "empty" in result.err) == (0, False), result
 
 
-def test_an_empty_item_of_a_list_is_skipped_with_a_warning(cluster):
-    result = run(cluster, "ledger delete 1,,3 --confirm 2 -o name -q")
-    assert (result.code, result.out, "LEDGER has an empty item" in result.err) == (0, "1\n3\n", True)
-
-
 @pytest.mark.parametrize(
     ("line", "option"),
     [
         ("log list -o name", "--namespace"),
         ("log subscribers orders -o name", "--namespace"),
+        ("log read orders --subscriber me", "--namespace"),
+        ("ledger list -o name", "--bookie"),
+        ("ledger list -o name", "--match"),
         ("journal list -c {work}/f.conf", "--journal"),
     ],
 )
-def test_a_reading_command_uses_the_default_with_a_warning(cluster, line, option):
+def test_a_reading_command_rejects_an_empty_value(cluster, line, option):
     result = run(cluster, f"{line} {option} ''")
-    assert (result.code, result.out) == (0, run(cluster, line).out)
-    assert f"warning: {option} is empty" in result.err
-
-
-def test_a_reading_command_that_rejects_the_value_does_not_also_warn(cluster):
-    result = run(cluster, "ledger list --match ''")
-    assert (result.code, len(result.err.splitlines())) == (2, 1)
+    assert (result.code, result.out, f"{option} is empty" in result.err) == (2, "", True)
 
 
 @pytest.mark.parametrize("connect", [BlockingBookKeeper, BlockingBookKeeperAdmin, BlockingLogNamespace])

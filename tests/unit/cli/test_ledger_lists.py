@@ -42,11 +42,11 @@ def states(bkctl: Bkctl) -> list[str]:
 
 def test_commas_separate_ids(bkctl: Bkctl, uri: str, monkeypatch: pytest.MonkeyPatch) -> None:
     create_ledgers(uri, [MetadataState.CLOSED] * 5)
-    give(monkeypatch, '"3","1", 4\n')
+    give(monkeypatch, '"3", "1", 4\n')
     assert [row["ledger_id"] for row in items(bkctl, "ledger", "show", "0,1,", "2", "-")] == [0, 1, 2, 3, 4]
 
 
-@pytest.mark.parametrize("word", ["1,000", "12,034,567", "", "1,x", ","])
+@pytest.mark.parametrize("word", ["1,000", "1,234", "12,034,567", "", "1,x", ","])
 def test_a_word_that_is_no_list_of_ids_is_rejected(word: str) -> None:
     with pytest.raises(BadInputError):
         parse_ledger_ids([word])
@@ -132,12 +132,12 @@ def test_the_exit_code_is_that_of_the_only_ledger_or_nine(bkctl, uri, monkeypatc
         assert bkctl("ledger", verb, "-", *consent).code == code
 
 
-def test_one_row_of_csv_is_deleted_only_with_the_count_of_its_fields(bkctl, uri, monkeypatch):
+def test_one_row_of_csv_is_no_list(bkctl, uri, monkeypatch):
     create_ledgers(uri, [MetadataState.CLOSED] * 3)
-    for words, code, left in (["--dry-run"], 4, 3), (["--confirm", "1"], 4, 3), (["--confirm", "2"], 0, 1):
+    for words in ["--dry-run"], ["--confirm", "1"], ["--confirm", "2"]:
         give(monkeypatch, "1,2\n")
         result = bkctl("ledger", "delete", "-", *words)
-        assert (result.code, "one row of CSV" in result.err, len(states(bkctl))) == (code, True, left)
+        assert (result.code, "a row of CSV" in result.err, len(states(bkctl))) == (2, True, 3)
 
 
 def test_corrupt_metadata_is_deleted_only_as_an_argument(bkctl, uri, monkeypatch):

@@ -1,4 +1,4 @@
-"""Every option has an effect or causes a warning, and a change asks before it acts on ambiguous input."""
+"""Every option has an effect or is reported, and input that only appears to select something is rejected."""
 
 import inspect
 import io
@@ -27,7 +27,7 @@ _COMMANDS = {" ".join(node.path): node.command for node in NODES if not isinstan
 
 @pytest.fixture
 def warnings_of(capsys):
-    """Return a function that checks a command with the named options, without running it."""
+    """Return a function that checks a command with the named options, and returns what is reported."""
 
     def check(name, *given):
         command = _COMMANDS[name]
@@ -37,8 +37,11 @@ def warnings_of(capsys):
         context.params = dict.fromkeys(own.values(), "value")
         for option in own.keys() & given:
             context.set_parameter_source(own[option], click.core.ParameterSource.COMMANDLINE)
-        with context:
-            check_options(name, context.params)
+        try:
+            with context:
+                check_options(name, context.params)
+        except click.UsageError as error:
+            return f"{capsys.readouterr().err}rejected: {error}"
         return capsys.readouterr().err
 
     return check
@@ -56,7 +59,7 @@ def test_a_global_option_is_in_the_help_or_causes_a_warning(warnings_of):
             *(OUTPUT_OPTIONS if traits.rows else ()),
         }
         for option in accepted.intersection(map(name_of, SHARED_OPTIONS)) - shown - effective:
-            if f"warning: {option} has no effect" not in warnings_of(name, option):
+            if not re.search(f"{option} (has no effect|would select)", warnings_of(name, option)):
                 silent.add(f"{name} {option}")
     assert silent == {
         "cluster up --context",
@@ -97,18 +100,17 @@ def test_an_option_warns_only_in_the_combination_that_ignores_it(warnings_of, na
     for rule in rules_of(_COMMANDS[name]):
         assert rule.names - {"--query", "--no-headers"} <= known
         for option in rule.options:
-            warning = f"warning: {option} has no effect"
-            assert warning in warnings_of(name, option, *rule.beside[:1])
+            warning = f"{option} has no effect"
+            assert re.search(f"{warning}|would select only", warnings_of(name, option, *rule.beside[:1]))
             if rule.beside or rule.without:
                 assert warning not in warnings_of(name, option, *filter(None, [rule.without]))
 
 
-def test_every_change_warns_that_row_options_do_not_limit_it(warnings_of):
+def test_every_change_rejects_the_options_that_select_rows(warnings_of):
     for name, command in _COMMANDS.items():
-        traits = traits_of(command)
-        if traits.changes and not name.startswith("shell "):
-            for option in ("--filter", "--query"):
-                assert f"warning: {option} only selects what is printed" in warnings_of(name, option), name
+        own = {name_of(each) for each in command.params if each.expose_value}
+        for option in {"--filter", "--limit"} - own if traits_of(command).changes else ():
+            assert f"rejected: nothing was changed, because {option} would" in warnings_of(name, option), name
 
 
 @pytest.mark.parametrize(
@@ -122,11 +124,6 @@ def test_every_change_warns_that_row_options_do_not_limit_it(warnings_of):
         ),
         ("ledger list --read-only --no-input", ""),
         ("ledger list --refresh 5", "--refresh has no effect without --watch"),
-        (
-            "ledger list --state open --state closed",
-            "--state is given 2 times, but only the last value counts",
-        ),
-        ("ledger list --older-than 6M -q", "the M in '6M' means minutes"),
         ("autorecovery delay --limit 1 -q", ""),
     ],
 )
@@ -137,63 +134,76 @@ def test_a_warning_does_not_fail_the_command(bkctl, uri, monkeypatch, line, warn
     assert warning in result.err
 
 
-def give(monkeypatch, text, *, is_terminal=False):
-    monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO(text.encode())))
-    for stream in (sys.stdin, sys.stderr):
-        monkeypatch.setattr(stream, "isatty", lambda: is_terminal)
+@pytest.mark.parametrize(
+    ("line", "reason"),
+    [
+        ("ledger delete 1 234 --confirm 2 --filter ledger_id=1", "--filter would select only"),
+        ("ledger delete 1 234 --confirm 2 --limit 1 --dry-run", "--limit would select only"),
+        ("ledger delete 1 234 --confirm 2 --query items[0]", "--query would select only"),
+        ("ledger delete 1 234 --confirm 2 --query items[:1]", "--query would select only"),
+        ("ledger delete 1 --confirm 1 --query items[?error]", "--query would select only"),
+        ("ledger delete 1 --confirm 1 --query items[].state --columns ledger", "null for state"),
+        ("ledger delete 1,234 --confirm 2", "1234 for one ledger, or add a final comma for several: 1,234,"),
+        ("ledger delete 1 --confirm 2 --confirm 1", "--confirm is given 2 times"),
+        ("shell deleteledger -l 1 -l 234 -f", "--ledgerid is given 2 times"),
+        ("bookie readonly on --all --filter bookie=a", "--filter would select only"),
+        ("gc pause a --all", "--all has no effect with BOOKIE"),
+        ("ledger show 1,234", "looks like one number"),
+        ("ledger list --state open --state closed", "--state is given 2 times"),
+        ("ledger list --older-than 6M", "write 6m for minutes"),
+        ("ledger tail 1 -n 1 --from 0", "-n has no effect with --from"),
+        ("health --codes --mute GC_PAUSED", "--mute has no effect with --codes"),
+        ("bookies init", "is ambiguous"),
+    ],
+)
+def test_misleading_input_is_rejected_before_anything_happens(bkctl, four_bookies, line, reason):
+    four_bookies.ledger(1)
+    four_bookies.ledger(234)
+    result = bkctl(*line.split(), "--yes", "-q")
+    assert (result.code, result.out, reason in result.err) == (2, "", True), result
+    assert len(items(bkctl("ledger", "list", "-o", "json"))) == 2
 
 
 @pytest.mark.parametrize(
-    "words",
+    ("words", "out"),
     [
-        "1 234 --filter ledger_id=1",
-        "1 234 --limit 1",
-        "1 234 --query items[0]",
-        "1 234 --timeout 6M",
-        "1,234",
+        ("1 --confirm 1 --query items[0].ledger_id", "1\n"),
+        ("1 234 --confirm 2 --query items[].ledger_id", "1\n234\n"),
+        ("1,234, --confirm 2 --sort -ledger", "234\n1\n"),
     ],
 )
-@pytest.mark.parametrize(("answer", "flag"), [("n", "-q"), ("y", "-q"), ("", "--yes"), ("", "--no-input")])
-def test_a_change_on_a_terminal_asks_after_an_ambiguous_input(
-    bkctl, four_bookies, monkeypatch, words, answer, flag
-):
+def test_a_change_accepts_the_options_that_hide_no_target(bkctl, four_bookies, words, out):
     four_bookies.ledger(1)
     four_bookies.ledger(234)
-    give(monkeypatch, answer, is_terminal=True)
-    result = bkctl("ledger", "delete", *words.split(), "--confirm", "2", flag)
-    assert (result.err.count("warning: "), result.err.count("[y/N]")) == (1, len(answer))
-    assert (result.code, len(items(bkctl("ledger", "list", "-o", "json")))) == (
-        (4, 2) if answer == "n" else (0, 0)
-    )
+    result = bkctl("ledger", "delete", *words.split(), "-o", "name")
+    assert (result.code, result.out, "warning" in result.err) == (0, out, False)
 
 
-@pytest.mark.parametrize("text", ["1 3\n2 3\n", "1\t3\n2\t3\n", "1,3\n2,\n", "1          3\n", "1\t3\n"])
-def test_a_piped_table_is_not_a_list_of_targets(bkctl, four_bookies, monkeypatch, text):
+def test_a_writer_rejects_other_properties_than_those_of_its_ledger(bkctl, four_bookies, monkeypatch):
+    ledger = bkctl("ledger", "create", "-E", "1", "-o", "name").out.strip()
+    give(monkeypatch, "")
+    result = bkctl("ledger", "write", ledger, "-", "-E", "3")
+    assert (result.code, "which was created with 1" in result.err) == (2, True)
+    assert bkctl("ledger", "write", ledger, "-", "-E", "1", "--dry-run").code == 0  # it is still unclaimed
+
+
+def give(monkeypatch, text):
+    monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO(text.encode())))
+
+
+@pytest.mark.parametrize("text", ["1 3\n2 3\n", "1,3\n2,\n", "1\t3\n2\t\n"])
+def test_a_piped_table_is_not_a_list_of_targets(bkctl, four_bookies, monkeypatch, tmp_path, text):
     for ledger_id in (1, 2, 3):
         four_bookies.ledger(ledger_id, state=MetadataState.OPEN)
-    for line, code in ("ledger recover - --yes", 2), ("rack set /r - --yes", 2), ("ledger show -", 0):
+    (file := tmp_path / "list").write_text(text)
+    for line in (
+        "ledger recover - --yes", "rack set /r - --yes", "ledger show -", f"ledger verify @{file}",
+        f"bookie decommission a --yes --accept-loss {file}",
+    ):  # fmt: skip
         give(monkeypatch, text)
         result = bkctl(*line.split())
-        assert (result.code, "looks like a table" in result.err) == (code, True)
+        assert (result.code, result.out, "one on each line" in result.err) == (2, "", True), line
     assert len(items(bkctl("ledger", "list", "--state", "open", "-o", "json"))) == 3
-
-
-@pytest.mark.parametrize("text", ["1 2 3\n", "1 2\n3\n", "1,\n2,\n3,\n", "  1  # a b\n2  # c d\n3  # e f\n"])
-def test_other_layouts_remain_lists(bkctl, four_bookies, monkeypatch, text):
-    for ledger_id in (1, 2, 3):
-        four_bookies.ledger(ledger_id)
-    give(monkeypatch, text)
-    assert bkctl("ledger", "delete", "-", "--confirm", "3").code == 0
-
-
-def test_a_change_with_piped_ids_asks_on_the_terminal(bkctl, four_bookies, monkeypatch, tmp_path):
-    four_bookies.ledger(1)
-    give(monkeypatch, "1")
-    (tmp_path / "tty").write_text("n")
-    monkeypatch.setattr("sys.stderr.isatty", lambda: True)
-    monkeypatch.setattr("os.ctermid", lambda: tmp_path / "tty")
-    result = bkctl("ledger", "delete", "-", "--filter", "ledger_id=2", "--confirm", "1")
-    assert (result.code, "[y/N]" in result.err) == (4, True)
 
 
 def test_all_bookies_means_all_beside_a_configuration(bkctl, uri, four_bookies, tmp_path):

@@ -227,6 +227,11 @@ def test_a_selection(listed, line, out):
     [
         "ledger read 101 --raw --filter nonsense=1",
         "ledger list --match ''",
+        "ledger list --columns ledger --query items[?state]",
+        "ledger list --filter age>6M",
+        "ledger list --count --limit 1",
+        "ledger read 101 --raw --query items[:1]",
+        "metadata get 101 --raw --filter kind=x",
         "ledger list --match 'bookie=b2 bookie=b10'",
         "ledger list --query 'items[:0].nonsense(@)'",
         "ledger list --query 'items[:0].length(@, @)'",
@@ -243,9 +248,7 @@ def test_an_invalid_selection_prints_nothing(listed, line):
         ("ledger read 101 --raw", "--output json"),
         ("log read orders --raw", "--query kind"),
         ("ledger read 101", "--no-headers"),
-        ("metadata get 101 --raw", "--filter kind=x"),
         ("cookie show b2 --raw", "--columns bookie_id"),
-        ("ledger list --count", "--limit 1"),
         ("autorecovery list --count --filter ledger>0", "--sort ledger"),
         ("ledger list -o name", "--columns ledger,state"),
     ],
@@ -254,11 +257,6 @@ def test_an_option_without_an_effect_warns(listed, line, option):
     plain, result = listed.run(line), listed.run(f"{line} {option}")
     assert (result.code, result.out, plain.err) == (0, plain.out, "")
     assert result.err.startswith(f"warning: {option.split()[0]} has no effect")
-
-
-def test_misleading_input_warns(listed):
-    assert "null for state" in listed.run("ledger list --columns ledger --query items[?state]").err
-    assert "minutes, not months" in listed.run("ledger list --filter age>6M").err
 
 
 def test_a_report_sorts_all_ledgers_before_it_limits_them(listed):

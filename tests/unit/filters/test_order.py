@@ -5,9 +5,10 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
+from bkctl.errors import BadInputError
 from bkctl.filters.conditions import Field, parse_condition
 from bkctl.filters.order import sort_rows
-from bkctl.filters.quantities import duration_warnings, parse_duration_s, parse_since
+from bkctl.filters.quantities import parse_duration_s, parse_since
 from bkctl.filters.values import ValueType
 
 TIME = [Field(("time",), lambda moment: moment.isoformat(), ValueType.TIME)]
@@ -54,11 +55,13 @@ def test_a_time_is_before_in_or_after_a_period(period):
             assert symbols == ({"<", "<=", "!="} if own < typed else {">", ">=", "!="}), (typed, moment)
 
 
-@pytest.mark.parametrize(("text", "count"), [("6M", 1), ("1M2d", 1), ("6m", 0), ("6MS", 0), ("6D", 0)])
-def test_a_capital_m_warns_once(text, count):
-    warnings = []
-    with duration_warnings(warnings.append):
-        assert parse_duration_s(text) == parse_duration_s(text.lower())
-        parse_since(text, 0)
-    parse_duration_s("7M")
-    assert len(warnings) == count
+@pytest.mark.parametrize("text", ["6M", "1M2d", "0.02M"])
+def test_a_capital_m_is_rejected_with_the_right_spelling(text):
+    for parse in parse_duration_s, lambda text: parse_since(text, 0):
+        with pytest.raises(BadInputError, match=f"write {text.lower()} for minutes"):
+            parse(text)
+
+
+@pytest.mark.parametrize("text", ["6MS", "6D", "1H30m"])
+def test_other_units_ignore_case(text):
+    assert parse_duration_s(text) == parse_duration_s(text.lower())
