@@ -85,7 +85,7 @@ READ_ARGUMENTS = {
     "pulsar why": "1",
     "top": "--once",
     "repl": "-e 'ledger list'",
-    "exporter": "--host 127.0.0.1 --port 0",
+    "exporter": "--listen 127.0.0.1:0",
 }
 
 
