@@ -18,7 +18,7 @@ from bkctl.cli.standard_streams import discard_output
 from bkctl.cli.traits import traits_of
 from bkctl.errors import BkctlError
 from bkctl.runtime.advice import addressing
-from bkctl.runtime.text import one_line
+from bkctl.runtime.text import escape_lines, one_line
 
 if TYPE_CHECKING:
     from bkctl.config.contexts import Selection
@@ -89,12 +89,14 @@ def _report(message: str, code: int, kind: str, options: GlobalOptions) -> int:
 
     from bkctl.runtime.log_format import message_line
 
-    message = re.sub(r"(?i)(socks5h?://)(?!\[USER)\S*@", r"\1(hidden)@", message)  # a misplaced argument
-    message = re.sub(r"(\w://)(?!\[USER)[^/\s@']+:[^/\s@']*@", r"\1(hidden)@", message)
+    message = re.sub(
+        r"(?i)(socks5h?://)(?!\[USER)\S{0,1000}@", r"\1(hidden)@", message
+    )  # a misplaced argument
+    message = re.sub(r"(\w://)(?!\[USER)[^/\s@':]++:[^/\s@']*+@", r"\1(hidden)@", message)
     if options.verbose:
         import traceback
 
-        traceback.print_exc()
+        sys.stderr.write(escape_lines(traceback.format_exc()))
     sys.stderr.write(message_line(sys.stderr, logging.ERROR, f"bkctl: {one_line(' '.join(message.split()))}"))
     if options.machine_readable_errors:
         import json

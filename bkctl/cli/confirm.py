@@ -15,7 +15,6 @@ With --dry-run, a command ends at its first confirmation or call of `preview`, s
 before that. To print a more detailed plan instead, it checks `is_dry_run` before it confirms.
 """
 
-import shlex
 import sys
 from collections.abc import Iterable
 from typing import TextIO
@@ -27,6 +26,7 @@ from bkctl.cli.audit import note_answered, note_change, note_unconfirmed
 from bkctl.cli.options import GlobalOptions, Output, global_options
 from bkctl.cli.traits import assert_declared, traits_of
 from bkctl.errors import RefusedError
+from bkctl.runtime.advice import quote
 from bkctl.runtime.text import one_line
 
 
@@ -140,7 +140,7 @@ def confirm_change(plan: str, changes: Iterable[str] = ()) -> None:
     if not _can_prompt(options):
         raise _needs_option(plan, "--yes")
     name_cluster()
-    _write(f"This {plan}.\nContinue? [y/N] ", sys.stderr)
+    _write(f"This {one_line(plan)}.\nContinue? [y/N] ", sys.stderr)
     if _read_answer().lower() not in ("y", "yes"):
         raise _unconfirmed("not confirmed; nothing was changed")
 
@@ -172,10 +172,10 @@ def confirm_destruction(
     if given is not None:
         return
     if not _can_prompt(global_options()):
-        raise _needs_option(plan, f"--confirm {shlex.quote(expected)} ({what})")
+        raise _needs_option(plan, f"--confirm {quote(expected)} ({what})")
     what, asked = also_typed or (what, expected)
     name_cluster()
-    _write(f"This {plan}.\nType {what} to continue: ", sys.stderr)
+    _write(f"This {one_line(plan)}.\nType {what} to continue: ", sys.stderr)
     if (answer := _read_answer()) != expected:
         check_confirmation(what=what, expected=asked, given=answer)
 

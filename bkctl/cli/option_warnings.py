@@ -1,7 +1,5 @@
 """Reports the options that have no effect, and rejects those among them that appear to select something."""
 
-import logging
-import sys
 from dataclasses import dataclass, field
 from typing import NoReturn
 
@@ -9,8 +7,6 @@ import click
 
 from bkctl.cli import confirm
 from bkctl.cli.options import global_options, is_given
-from bkctl.runtime.log_format import message_line
-from bkctl.runtime.text import one_line
 
 NAMES_CLUSTER = ("--metadata-uri", "--context")
 
@@ -95,12 +91,6 @@ def query_selects_items(*, by_index: bool = True) -> bool:
     from bkctl.cli.query import selects_items
 
     return selects_items(query, by_index=by_index)
-
-
-def warn_ambiguous(text: str, *, asks: bool = True) -> None:
-    """Explain what an input really means."""
-    if _is_new(text):
-        sys.stderr.write(message_line(sys.stderr, logging.WARNING, one_line(f"warning: {text}")))
 
 
 def begin_change() -> None:

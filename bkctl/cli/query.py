@@ -33,7 +33,7 @@ def prepare_query(options: GlobalOptions) -> None:
 def query_text(expression: str, document: dict[str, Any], form: Output) -> str:
     """Return the formatted result of the expression. Raises BadInputError."""
     try:
-        result = jmespath.search(expression, json.loads(json.dumps(document)))  # tuples become lists
+        result = jmespath.search(expression, document)
         text = json.dumps(result, separators=(",", ":"))
     except _ERRORS as error:
         raise _invalid(error) from None

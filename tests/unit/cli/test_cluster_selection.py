@@ -279,7 +279,7 @@ def test_an_empty_selection_reaches_no_other_cluster(two, tmp_path, way, fallbac
         assert (read.code, read.out) == (2, "")
 
 
-@pytest.mark.parametrize(("first", "second"), itertools.combinations(OPTIONS, 2))
+@pytest.mark.parametrize(("first", "second"), list(itertools.combinations(OPTIONS, 2)))
 def test_two_options_must_name_the_same_cluster(two, first, second):
     for words in DELETE, ["ledger", "list"]:
         result = two.run(words, {first: "meant", second: "other"})
