@@ -64,11 +64,12 @@ def site(bkctl, tmp_path):
         "cluster nuke --confirm ID; cluster init",
         "cluster nuke --confirm ID; undo apply last --yes",
         "cluster nuke --confirm ID; cluster init; undo apply last --yes",
-        "metadata backup {work}/c.gz -u sqlite://{work}/c.db; metadata restore {work}/c.gz --yes",
+        "metadata restore {work}/c.gz --yes",
     ],
 )
 def test_a_context_follows_only_its_own_cluster_through_a_replacement(site, selection, steps):
     site.done("cluster init -u sqlite://{work}/c.db")
+    site.done("metadata backup {work}/c.gz -u sqlite://{work}/c.db")
     site.forward_to("b")
     site.done("context add prod {tunnel}")
     site.forward_to("a")

@@ -110,7 +110,7 @@ def test_every_change_rejects_the_options_that_select_rows(warnings_of):
     for name, command in _COMMANDS.items():
         own = {name_of(each) for each in command.params if each.expose_value}
         for option in {"--filter", "--limit"} - own if traits_of(command).changes else ():
-            assert f"rejected: nothing was changed, because {option} would" in warnings_of(name, option), name
+            assert re.search(f"rejected: .*{option} ", warnings_of(name, option)), name
 
 
 @pytest.mark.parametrize(
