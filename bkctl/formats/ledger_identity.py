@@ -65,6 +65,11 @@ NO_NODE = Cutoff(-1)
 """The ledger is the stored one only if its identity proves that."""
 
 
+def is_unfinished_import(metadata: LedgerMetadata) -> bool:
+    """Return whether the ledger is being imported, so that its bookies need not have its entries yet."""
+    return IMPORTING_KEY in metadata.custom_metadata
+
+
 def identity_of(metadata: LedgerMetadata) -> bytes:
     """Return the identity of a ledger whose metadata was read from the store."""
     ctime_ms = None if IMPORTING_KEY in metadata.custom_metadata else metadata.ctime_ms

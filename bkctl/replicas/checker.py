@@ -31,7 +31,7 @@ from bkctl.errors import (
 )
 from bkctl.formats.availability import Availability
 from bkctl.formats.entry_set import EntrySet
-from bkctl.formats.ledger_identity import identity_of
+from bkctl.formats.ledger_identity import identity_of, is_unfinished_import
 from bkctl.formats.loss_record import LossRecord
 from bkctl.quorum.gaps import Gap, GapFinder, Stripe, entries_beyond, gaps_of
 from bkctl.quorum.lac import NEGATIVE
@@ -40,7 +40,7 @@ from bkctl.replicas.reader import ReplicaReader
 from bkctl.replicas.sampling import ReplicaSampler
 from bkctl.runtime import running_time
 from bkctl.runtime.tasks import supervised
-from bkctl.types import BookieId, BookieIndex, EntryId, LedgerId, LedgerMetadata
+from bkctl.types import INVALID_ENTRY_ID, BookieId, BookieIndex, EntryId, LedgerId, LedgerMetadata
 
 LIST_TIMEOUT_MS = 600_000  # the upper limit, for the longest ledgers
 GAPS_KEPT_MAX = 100_000  # in the report of one stripe
@@ -293,7 +293,9 @@ class LedgerChecker(ReplicaLister):
         only if the other bookies lack nothing.
         """
         confirmed = metadata.last_entry_id
-        if not metadata.closed:
+        if is_unfinished_import(metadata):  # its bookies owe no entry yet
+            confirmed = INVALID_ENTRY_ID
+        elif not metadata.closed:
             reader = await self._client.open_ledger_no_recovery(ledger_id, metadata.password or b"")
             confirmed = reader.last_add_confirmed
             await reader.close()

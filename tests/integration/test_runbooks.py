@@ -416,11 +416,8 @@ def exported_ledger(prod, operator):
     prod.cluster.start()
     assert prod.bkctl.run("ledger", "verify", "0").returncode == 7
 
-    operator.run("--new-ids")
+    operator.run("ledger import")
     operator.run("ledger verify")
-    prod.acknowledged[1] = prod.acknowledged.pop(0)
-    prod.run("ledger delete 0 --confirm 1")
-    assert b"--new-ids" in prod.bkctl.run("ledger", "import", f"{prod.directory}/ledgers.tar").stderr
 
 
 @follows("troubleshooting.md#after-a-power-failure-with-unsynced-journals")

@@ -45,6 +45,7 @@ FEATURES = {
         "test_rolling_restart": "Rolling restarts and maintenance beside the Java auditor",
         "test_failed_directory": "Loss and replacement of a ledger directory under load",
         "test_lost_entries": "Split segments and records of accepted losses",
+        "test_imports": "Unfinished and repeated imports, read by the Java client",
         "test_scrub": "Repair of corrupt replicas from an Apache bookie",
     },
     "Metadata": {

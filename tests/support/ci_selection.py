@@ -221,6 +221,7 @@ INTEROP: Features = {
         "interop/test_autorecovery_kills.py": [],
         "interop/test_autorecovery_pulsar.py": [],
         "interop/test_failed_directory.py": [],
+        "interop/test_imports.py": [],
         "interop/test_lost_entries.py": [],
         "interop/test_rolling_restart.py": [],
         "interop/test_scrub.py": [],

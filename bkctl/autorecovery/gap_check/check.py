@@ -12,7 +12,8 @@ Invariants:
    applies the recovery delay and maintenance.
 4. A ledger is not marked if a read-only bookie rejects its entries and has no replacement. No worker could
    remove that marker, which would block rolling restarts, and `health` reports the read-only bookie.
-5. The check pauses for three quarters of the time, because bookies serve clients and it may run in a bookie.
+5. An unfinished import is checked only after its end.
+6. The check pauses for three quarters of the time, because bookies serve clients and it may run in a bookie.
 
 There is no upstream counterpart.
 """
@@ -30,6 +31,7 @@ from bkctl.autorecovery.gap_check.backlog import Backlog, may_have_gaps
 from bkctl.autorecovery.session_guard import SessionGuard
 from bkctl.errors import BkctlError, MetadataStoreError, NotEnoughBookiesError
 from bkctl.formats.entry import read_header
+from bkctl.formats.ledger_identity import is_unfinished_import
 from bkctl.metadata.gap_check import GapCheckNodes
 from bkctl.metadata.retry import is_temporary
 from bkctl.metadata.watcher import watching
@@ -120,7 +122,7 @@ class GapCheck:
             for ledger_id, found in group:
                 if not isinstance(found, LedgerMetadata) or not may_have_gaps(found):
                     self._checked_ends.pop(ledger_id, None)  # the auditor reports corrupt metadata
-                elif not ledger_bookies(found) <= registered:
+                elif is_unfinished_import(found) or not ledger_bookies(found) <= registered:
                     backlog.wait(ledger_id)
                 elif found.closed:
                     self._checked_ends.pop(ledger_id, None)

@@ -14,6 +14,7 @@ Invariants:
 5. A reserved bookie does not join an ensemble, because it may stop at any time.
 6. A bookie that keeps rejecting its missing entries, or lacks the space for them, is replaced.
 7. A bookie joins an ensemble only if readers cannot get another ledger's entries from it (`membership`).
+8. An unfinished import is not re-replicated, because its entries are still arriving.
 
 Source: upstream LedgerFragmentReplicator.
 """
@@ -32,6 +33,7 @@ from bkctl.autorecovery.worker.space_budget import NoSpaceError, SendGuard, Shor
 from bkctl.autorecovery.worker.target_choice import PlannedCopy, TargetChoice
 from bkctl.autorecovery.worker.throttle import ReplicationThrottle
 from bkctl.client.bookkeeper import BookKeeper
+from bkctl.client.reader import reject_unfinished_import
 from bkctl.client.repair.entry_copier import EntryCopier
 from bkctl.errors import (
     BookieHandleNotAvailableError,
@@ -117,6 +119,7 @@ class FragmentReplicator:
         `given_up` are entries whose loss an operator accepts if they have no intact replica. Raises
         UnreadableEntriesError if there are other such entries, OpenFragmentRejectedError, or NoSpaceError.
         """
+        reject_unfinished_import(ledger_id, metadata)
         shortages: Sequence[Shortage] = ()
         if not fragment.gone:
             is_open = not metadata.closed and fragment.segment == metadata.last_segment

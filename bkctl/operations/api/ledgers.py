@@ -192,9 +192,10 @@ class LedgerOperations(AdminBase):
     ) -> "LedgerExportResult":
         """Copy ledgers with all their entries into a tar archive, and verify the digest of each entry.
 
-        An open ledger is exported up to its last add confirmed, and is closed in the archive. An interrupted
-        export to a file leaves `FILE.part`, which the same call resumes. The archive contains ledger
-        passwords, so only its owner can read the file.
+        An open ledger is exported as a snapshot, with every entry that was acknowledged before. It fails with
+        `UnconfirmedEndError` if its writer does not confirm them. An interrupted export to a file leaves
+        `FILE.part`, which the same call resumes. The archive contains ledger passwords, so only its owner can
+        read the file.
 
         Args:
             ledger_ids: The ledgers.
@@ -206,7 +207,8 @@ class LedgerOperations(AdminBase):
 
         Raises:
             ConflictError: The file exists.
-            BadInputError: The file cannot be written, or `FILE.part` belongs to another export.
+            BadInputError: The file cannot be written, or `FILE.part` belongs to another export or is
+                outdated.
             BookKeeperError: A ledger failed after a part of it was written. Call the method again to resume.
         """
         from bkctl.operations.ledgers.export import export_ledgers
@@ -245,15 +247,18 @@ class LedgerOperations(AdminBase):
     ) -> "LedgerImportResult":
         """Create the ledgers of an archive, with their entries, passwords and custom metadata.
 
-        An existing ledger is never overwritten. The same call resumes an import that has failed or was
-        interrupted, also with `new_ids`. It waits while another import of the archive is running.
+        If a ledger exists, its replicas are compared with the archive, and its bookies receive the entries
+        that they lack. It fails if an entry differs, or a size that is given. The same call resumes an import
+        that has failed or was interrupted, also with `new_ids`. It waits while another import of the archive
+        is running.
 
         Args:
             source: A file or a binary stream that `export_ledgers` wrote.
             new_ids: Whether the cluster assigns new ids. By default, ledgers keep their ids.
             ensemble_size: The ensemble size. By default it is the archived one, or the number of writable
                 bookies if that is smaller.
-            write_quorum_size: The write quorum. By default it is the archived one, limited by the ensemble.
+            write_quorum_size: The write quorum. By default it is the archived one, but at least two, and
+                limited by the ensemble.
             ack_quorum_size: The ack quorum. By default it is the archived one, limited by the write quorum.
             progress: Receives progress events and warnings.
 

@@ -14,6 +14,7 @@ from bkctl.autorecovery.components import ReplicationComponents, replication_com
 from bkctl.autorecovery.worker.stray_replicas import adopt_stray_replica
 from bkctl.autorecovery.worker.throttle import ReplicationThrottle
 from bkctl.client.bookkeeper import BookKeeper
+from bkctl.client.reader import reject_unfinished_import
 from bkctl.config.security import AccessSettings
 from bkctl.errors import BadInputError, BkctlError, ConflictError, DataUnknownError, NoNodeError, RefusedError
 from bkctl.formats.entry_set import EntrySet, step_of
@@ -31,7 +32,7 @@ from bkctl.replicas.lost_entries import (
     find_unreadable,
 )
 from bkctl.replicas.parts import bookies_with_parts, plan_rescue
-from bkctl.runtime.advice import Command
+from bkctl.runtime.advice import Command, quote
 from bkctl.runtime.text import count_of
 from bkctl.runtime.timestamps import now_ms
 from bkctl.types import BookieId, LedgerId, LedgerMetadata
@@ -104,6 +105,7 @@ class LossAcceptance:
             BookKeeperError: A registered bookie does not respond.
         """
         metadata = (await self._store.ledgers.read(self._ledger_id)).value
+        reject_unfinished_import(self._ledger_id, metadata)
         unrelated = self._lost_bookies - ledger_bookies(metadata)
         if unrelated and not has_loss_record(metadata):  # an earlier run may have replaced those bookies
             raise BadInputError(f"ledger {self._ledger_id} has no replica on {', '.join(sorted(unrelated))}")
@@ -212,7 +214,7 @@ class LossAcceptance:
 
     async def _require_lost(self, holders: Collection[BookieId], registered: frozenset[BookieId]) -> None:
         if down := await bookies_that_may_return(self._store, set(holders) - self._lost_bookies, registered):
-            options = " ".join(f"--lost-bookie {bookie_id}" for bookie_id in down)
+            options = " ".join(f"--lost-bookie {quote(bookie_id)}" for bookie_id in down)
             raise RefusedError(
                 f"the missing entries of ledger {self._ledger_id} may be on a bookie that is down:"
                 f" {', '.join(down)}; start it, or add {options} if its data is permanently lost"
@@ -220,7 +222,7 @@ class LossAcceptance:
         running = registered.intersection(holders) - self._lost_bookies
         if offline := await bookies_with_offline_directory(self._client, self._ledger_id, running):
             names = [await self._name_directory(bookie_id) for bookie_id in offline]
-            options = " ".join(f"--lost-bookie {bookie_id}" for bookie_id in offline)
+            options = " ".join(f"--lost-bookie {quote(bookie_id)}" for bookie_id in offline)
             raise RefusedError(
                 f"the missing entries of ledger {self._ledger_id} may be in a directory that is offline: "
                 f"{', '.join(names)}; run '{Command('disk online')}' with --keep-data or with a new disk, "

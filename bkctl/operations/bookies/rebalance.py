@@ -14,6 +14,7 @@ from bkctl.autorecovery.auditor.bookie_check import ledger_bookies
 from bkctl.client.bookkeeper import BookKeeper
 from bkctl.errors import BkctlError, BookieHandleNotAvailableError, CorruptDataError, NotEnoughBookiesError
 from bkctl.formats import isolation, ledger_metadata
+from bkctl.formats.ledger_identity import is_unfinished_import
 from bkctl.formats.ledger_path import parse_ledger_path
 from bkctl.metadata.cluster import read_instance_id
 from bkctl.metadata.store import MetadataStore
@@ -197,7 +198,11 @@ async def _closed_ledgers(
     with report_step(progress, "ledgers", None) as update:
         async for group in store.ledgers.scan(lambda _stray: None):
             for ledger_id, metadata in group:
-                if isinstance(metadata, LedgerMetadata) and metadata.closed:
+                if (
+                    isinstance(metadata, LedgerMetadata)
+                    and metadata.closed
+                    and not is_unfinished_import(metadata)
+                ):
                     yield ledger_id, metadata
             looked += len(group)
             update(looked, f"{looked:,} scanned")

@@ -8,6 +8,8 @@
     43/metadata
     bkctl-ledgers-end.json       {"ledgers": 2}
 
+The metadata of a ledger that was still open ends at its LAC, and has the custom metadata `bkctl.snapshot`.
+
 The comment in each member's pax header is the SHA-256 of its content. An incomplete archive is named
 FILE.part, and the next writer resumes it after its last complete member.
 """
@@ -33,6 +35,8 @@ from bkctl.operations.ledgers.framing import Framing, frame_entries
 from bkctl.runtime.paths import path_exists
 from bkctl.types import INVALID_ENTRY_ID, EntryId, LedgerId, LedgerMetadata
 
+SNAPSHOT_KEY = "bkctl.snapshot"
+
 _HEAD, _FORMAT = "bkctl-ledgers.json", "bkctl-ledgers-1"
 _END = "bkctl-ledgers-end.json"  # needed because tarfile treats a corrupt header as the end of the archive
 _CHECKSUM = "comment"  # the only standard pax keyword for arbitrary data
@@ -57,6 +61,24 @@ class ArchivedLedger(NamedTuple):
     @property
     def complete(self) -> bool:
         return self.next_entry_id > self.metadata.last_entry_id
+
+    @property
+    def is_snapshot(self) -> bool:
+        """Whether the ledger was still open, so that it may have received more entries."""
+        return SNAPSHOT_KEY in self.metadata.custom_metadata
+
+    def is_copy_of(self, other: LedgerMetadata) -> bool:
+        """Return whether `other` can be this ledger or an import of it, apart from its end."""
+        return _origin(self.metadata) == _origin(other)
+
+    def has_end_of(self, other: LedgerMetadata) -> bool:
+        own = self.metadata
+        return other.closed and (other.last_entry_id, other.length) == (own.last_entry_id, own.length)
+
+
+def _origin(metadata: LedgerMetadata) -> tuple[object, ...]:
+    custom = {key: value for key, value in metadata.custom_metadata.items() if not key.startswith("bkctl.")}
+    return metadata.password or b"", metadata.ctime_ms, custom
 
 
 class _Pipe:

@@ -12,8 +12,12 @@ _ENTRY_OVERHEAD_BYTES = 100  # in memory
 Step = tuple[ArchivedLedger, list[bytes]]
 
 
+def size_in_memory(entries: list[bytes]) -> int:
+    return sum(map(len, entries)) + _ENTRY_OVERHEAD_BYTES * len(entries)
+
+
 class LedgerFeed:
-    """The batches of one ledger. Run `read` in a task, and iterate over `steps`.
+    """The batches of one ledger. Run `read` in a task, iterate over `payloads`, and then call `finish`.
 
     Attributes:
         number: The ledger's position in the archive.
@@ -28,28 +32,37 @@ class LedgerFeed:
         self.is_read = asyncio.Event()
         self._archive = archive
         self._steps: asyncio.Queue[Step | Exception] = asyncio.Queue(_BATCHES_AHEAD)
+        self._taken: ArchivedLedger | Exception = source
 
     async def read(self) -> None:
         found = self.source
         try:
             while not found.complete:
                 found, payloads = await in_thread(self._archive.__next__)
-                self.read_bytes += sum(map(len, payloads)) + _ENTRY_OVERHEAD_BYTES * len(payloads)
+                self.read_bytes += size_in_memory(payloads)
                 await self._steps.put((found, payloads))
         except Exception as error:
             await self._steps.put(error)
         else:
             self.is_read.set()
 
-    async def steps(self) -> AsyncIterator[Step]:
-        """Yield and raise what `read_archive` does for this ledger."""
-        found = self.source
-        yield found, []
-        while not found.complete:
+    async def payloads(self) -> AsyncIterator[list[bytes]]:
+        """Yield the batches that were not taken yet, and raise as `read_archive` does."""
+        while not isinstance(self._taken, Exception):
+            if self._taken.complete:
+                return
             if isinstance(step := await self._steps.get(), Exception):
-                raise step
-            found = step[0]
-            yield step
+                self._taken = step
+            else:
+                self._taken = step[0]
+                yield step[1]
+        raise self._taken
+
+    async def finish(self) -> None:
+        """Skip the remaining batches. An error of the archive is raised, even if `payloads` has raised it."""
+        async for _ in self.payloads():
+            pass
+        await self.is_read.wait()
 
 
 async def read_feeds(archive: Iterator[Step]) -> AsyncIterator[LedgerFeed]:

@@ -15,7 +15,7 @@ from bkctl.client.reader import FIRST_ENTRY_ID, LedgerReader
 from bkctl.errors import BadInputError, BkctlError, CorruptDataError
 from bkctl.formats.loss_record import LossRecord
 from bkctl.operations.files import FilePath
-from bkctl.operations.ledgers.archive import ArchivedLedger, ArchiveWriter
+from bkctl.operations.ledgers.archive import SNAPSHOT_KEY, ArchivedLedger, ArchiveWriter
 from bkctl.operations.ledgers.create import UNCLAIMED
 from bkctl.operations.ledgers.reading import open_reader
 from bkctl.operations.progress import ProgressCallback, notify, report_step
@@ -40,12 +40,14 @@ class ExportedLedger:
         entries: The number of its entries in the archive.
         payload_bytes: The total size of their payloads.
         error: Why the ledger is not in the archive, or None if it is.
+        snapshot: Whether the ledger was still open, so that it may receive entries that the archive lacks.
     """
 
     ledger_id: LedgerId
     entries: int
     payload_bytes: int
     error: BkctlError | None
+    snapshot: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -88,7 +90,7 @@ async def _export_ledger(
     source: "_Source", writer: ArchiveWriter, progress: ProgressCallback | None
 ) -> ExportedLedger:
     ledger_id, existing = source.ledger_id, source.existing
-    entries = size = 0
+    entries, size, is_snapshot = 0, 0, False
     try:
         async with aclosing(source.batches(progress)) as batches:
             async for found, payloads in batches:
@@ -98,11 +100,12 @@ async def _export_ledger(
                 elif existing is None:
                     writer.begin(ledger_id, found.metadata)
                 entries, size = found.metadata.last_entry_id + 1, found.metadata.length
+                is_snapshot = found.is_snapshot
     except BkctlError as error:
         if entries or existing is not None:
             raise  # an archive cannot continue after an incomplete ledger
         return ExportedLedger(ledger_id, entries, size, error)
-    return ExportedLedger(ledger_id, entries, size, None)
+    return ExportedLedger(ledger_id, entries, size, None, is_snapshot)
 
 
 def _resumed_first(
@@ -151,12 +154,16 @@ class _Source:
 
     async def _archived_metadata(self, reader: LedgerReader) -> LedgerMetadata:
         ledger_id = self.ledger_id
+        end = await reader.read_end()
         self._stored = metadata = reader.metadata
-        if self.existing is not None:
-            metadata = self.existing.metadata
+        if (existing := self.existing) is not None:
+            has_end = existing.has_end_of(metadata) if metadata.closed else existing.is_snapshot
+            if not (has_end and existing.is_copy_of(metadata)):
+                raise BadInputError(
+                    f"ledger {ledger_id} has changed since the partial file was written; delete that file"
+                )
+            metadata = existing.metadata
         elif not metadata.closed:
-            end = reader.last_add_confirmed
-            self._notes.append(f"ledger {ledger_id} is {metadata.state.name}: copied up to entry {end}")
             length = (await reader.read(end, end))[0].length if end >= FIRST_ENTRY_ID else 0
             custom = {key: value for key, value in metadata.custom_metadata.items() if key != UNCLAIMED}
             metadata = replace(
@@ -164,7 +171,7 @@ class _Source:
                 state=MetadataState.CLOSED,
                 last_entry_id=end,
                 length=length,
-                custom_metadata=custom,
+                custom_metadata=custom | {SNAPSHOT_KEY: b""},
             )
         record = LossRecord.of(metadata)
         # An archive cannot hold a gap, so fail before any part of the ledger is written.

@@ -1,23 +1,27 @@
 """Imports the ledgers of an archive into a cluster.
 
-While a ledger is being imported, its custom metadata holds a *marker*, which is a digest of the archived
-metadata. It proves that the ledger has no entries other than those of the archive.
+A ledger is created closed at the archived end, and `entry_loader` then stores its entries. Meanwhile, its
+custom metadata holds a *marker*, which is a digest of the archived metadata. It proves that the ledger has no
+entries other than those of the archive.
 
 Invariants:
 
-1. The marker is removed only from a ledger that is closed at the archived end. Until then, readers reject the
-   ledger (`reject_unfinished_import`), even if a recovery has closed it.
-2. An import that fails deletes the incomplete ledger that it has created. That of a killed import is written
-   again from its first entry, or is replaced by a ledger with a new id if it has been fenced.
-3. A ledger without the marker is never changed.
+1. No client takes an unfinished ledger for a complete one. bkctl rejects it (`reject_unfinished_import`), and
+   for other clients, a missing entry of a closed ledger is an error. If a bookie keeps the entries of an
+   earlier ledger with that id, the metadata also has a random password until they are replaced.
+2. An import that fails deletes the unfinished ledger that it has created. That of a killed import is
+   completed by the next one. Releases up to 0.8.0 have left it open, or a recovery has closed it too early.
+3. A ledger without the marker only receives the entries that it lacks. It is "there already" only if its
+   bookies have returned all of them.
 """
 
 import asyncio
 import hashlib
-from collections.abc import AsyncIterator, Callable, Iterator
+import secrets
+from collections.abc import AsyncIterable, AsyncIterator, Callable, Iterator
 from contextlib import AsyncExitStack, contextmanager, nullcontext, suppress
-from dataclasses import dataclass, field, replace
-from itertools import batched
+from dataclasses import astuple, dataclass, field, replace
+from functools import cached_property, partial
 from math import inf
 from typing import TYPE_CHECKING, BinaryIO, Literal
 
@@ -25,16 +29,13 @@ from bkctl.client.reachability import probe_bookies
 from bkctl.client.reader import FIRST_ENTRY_ID
 from bkctl.client.replication import Replication, RequestedReplication
 from bkctl.client.write.stalls import STALL_S_MIN, describe_blocked
-from bkctl.client.writer import LedgerWriter
 from bkctl.errors import (
     BkctlError,
     BookiesUnreachableError,
     ConflictError,
-    CorruptDataError,
     LedgerFencedError,
     MetadataStoreError,
     MetadataUnreachableError,
-    MetadataVersionError,
     NoSuchLedgerOnMetadataServerError,
     NotEnoughBookiesError,
 )
@@ -43,28 +44,31 @@ from bkctl.formats.ledger_identity import IMPORTING_KEY
 from bkctl.metadata.api import ITEMS_AT_ONCE
 from bkctl.metadata.import_progress import ImportProgress
 from bkctl.operations.files import FilePath
-from bkctl.operations.ledgers.appender import EntryAppender
 from bkctl.operations.ledgers.archive import ArchivedLedger, read_archive
 from bkctl.operations.ledgers.archive_feed import LedgerFeed, read_feeds
-from bkctl.operations.ledgers.create import attach_writer, check_placement
+from bkctl.operations.ledgers.create import check_placement
 from bkctl.operations.ledgers.discard import discard_ledger
+from bkctl.operations.ledgers.entry_loader import EntryLoader
 from bkctl.operations.metadata.recording import without_undo
 from bkctl.operations.progress import ProgressCallback, notify, report_step, warn
+from bkctl.quorum.schedule import RoundRobinSchedule
+from bkctl.replicas.reader import ReplicaReader
 from bkctl.runtime.tasks import ConcurrentMap, supervised
 from bkctl.runtime.text import count_of
-from bkctl.runtime.threads import in_thread
-from bkctl.types import DigestType, LedgerId, LedgerMetadata, MetadataState, Segment, Versioned
+from bkctl.runtime.timestamps import now_ms
+from bkctl.types import DigestType, LedgerId, LedgerMetadata, Segment, Versioned
+from bkctl.wire.events import IdState
 
 if TYPE_CHECKING:
     from bkctl.client.bookkeeper import BookKeeper
 
 
-ImportState = Literal["imported", "there already", "failed", "can be imported"]
+ImportState = Literal["imported", "there already", "repaired", "failed", "can be imported"]
 QuorumSizes = tuple[int | None, int | None, int | None]  # E, Qw and Qa; None keeps the archived value
 
-_REWRITES_AT_ONCE = 2_000  # bookies compare each with the stored entry, so a full pipeline could time out
 _BYTES_AT_ONCE = 32 << 20  # of the ledgers that are imported concurrently, unless there are only two
 _SHORT_DIGITS = 16  # of a marker that names a node, because the size of a listing is limited
+_MARKER_PREFIX = b"closed:"  # without it, an import of 0.8.0 would take the closed ledger for a complete one
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,10 +78,12 @@ class ImportedLedger:
     Attributes:
         ledger_id: Its id in this cluster, or None if it has none.
         source_ledger_id: Its id in the archive.
-        state: "imported", "there already" or "failed"; or "can be imported" after `check_ledger_archive`.
+        state: "imported"; "there already" if the bookies have returned its entries; "repaired" if they have
+            received those that they lacked; "failed"; or "can be imported" after `check_ledger_archive`.
         entries: The number of its entries in the archive.
         payload_bytes: The total size of their payloads.
         error: Why the import failed, or None.
+        snapshot: Whether the ledger was still open at its export, so that it may have had more entries later.
     """
 
     ledger_id: LedgerId | None
@@ -86,6 +92,7 @@ class ImportedLedger:
     entries: int
     payload_bytes: int
     error: BkctlError | None
+    snapshot: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -115,7 +122,13 @@ def _outcome(
 ) -> ImportedLedger:
     metadata = found.metadata
     return ImportedLedger(
-        ledger_id, found.ledger_id, state, metadata.last_entry_id + 1, metadata.length, error
+        ledger_id,
+        found.ledger_id,
+        state,
+        metadata.last_entry_id + 1,
+        metadata.length,
+        error,
+        found.is_snapshot,
     )
 
 
@@ -168,27 +181,15 @@ async def check_import(
     new_ids: bool,
 ) -> LedgerImportResult:
     """Verify the archive, and report which of its ledgers could not be imported now."""
-    shared = _Shared(client, sizes, progress, None)
-
-    async def read_ledgers() -> AsyncIterator[ArchivedLedger]:
-        complete = (found for found, _ in read_archive(source) if found.complete)
-        while (found := await in_thread(next, complete, None)) is not None:
-            if new_ids and shared.records is None:
-                shared.records = _progress_of(client, found)
-            yield found
-
-    async def check(found: ArchivedLedger) -> ImportedLedger:
-        try:
-            await _LedgerImport(shared, found).check()
-        except BkctlError as error:
-            return _outcome(found, None, "failed", error)
-        return _outcome(found, None, "can be imported")
-
-    async with ConcurrentMap(check, read_ledgers(), ITEMS_AT_ONCE) as outcomes:
-        return LedgerImportResult(tuple([each async for each in outcomes]))
+    feeds = read_feeds(read_archive(source))
+    if (first := await anext(feeds, None)) is None:
+        return LedgerImportResult(())
+    records = _progress_of(client, first.source) if new_ids else None
+    shared = _Shared(client, sizes, progress, records, dry_run=True)
+    return await _ArchiveImport(shared, lambda _count, _detail: None).run(first, feeds)
 
 
-@dataclass(slots=True)
+@dataclass
 class _Shared:
     """The options and the state that the ledgers of one import share.
 
@@ -199,15 +200,20 @@ class _Shared:
     sizes: QuorumSizes
     progress: ProgressCallback | None
     records: ImportProgress | None
-    appended_s: float = -inf  # when a writer last accepted entries
+    dry_run: bool = False
+    stored_s: float = -inf  # when bookies last confirmed entries
     unfinished: list[LedgerId] = field(default_factory=list)  # incomplete ledgers that were not deleted
     _marked: dict[bytes, LedgerId] | None = None
     _scanning: asyncio.Lock = field(default_factory=asyncio.Lock)
 
+    @cached_property
+    def reader(self) -> ReplicaReader:
+        return ReplicaReader(partial(self.client.pool.channel, replication=True))
+
     async def raise_if_blocked(self) -> None:
         """Raise once an outage of the store has stalled the import, so that not each ledger waits anew."""
         store, loop = self.client.metadata.tree, asyncio.get_running_loop()
-        while (blocked_s := min(store.outage.lasted_s, loop.time() - self.appended_s)) < STALL_S_MIN:
+        while (blocked_s := min(store.outage.lasted_s, loop.time() - self.stored_s)) < STALL_S_MIN:
             await asyncio.sleep(max(STALL_S_MIN - blocked_s, 1))
         raise MetadataUnreachableError(describe_blocked(store, blocked_s))
 
@@ -222,12 +228,16 @@ class _Shared:
         async with self._scanning:
             if self._marked is None:
                 self._marked = {
-                    there.custom_metadata[IMPORTING_KEY]: ledger_id
+                    _marker_of(there): ledger_id
                     async for group in self.client.metadata.ledgers.scan(lambda _stray: None)
                     for ledger_id, there in group
                     if isinstance(there, LedgerMetadata) and IMPORTING_KEY in there.custom_metadata
                 }
             return self._marked.get(marker)
+
+
+def _marker_of(metadata: LedgerMetadata) -> bytes:
+    return metadata.custom_metadata.get(IMPORTING_KEY, b"").removeprefix(_MARKER_PREFIX)
 
 
 class _ArchiveImport:
@@ -259,16 +269,17 @@ class _ArchiveImport:
         target.error = self._unreachable
         duplicates = [end for other, end in self._running.items() if other.source.ledger_id == ledger_id]
         self._running[feed] = asyncio.Event()
+
+        def on_stored(count: int) -> None:
+            self._shared.stored_s = asyncio.get_running_loop().time()
+            self._update(len(self._outcomes), f"ledger {ledger_id}: {count_of(count, 'entry')}")
+
         try:
             for end in duplicates:
                 await end.wait()
             async with supervised(feed.read):
-                async for found, payloads in feed.steps():
-                    await target.take(payloads, is_last=found.complete)
-                    target.begun.set()
-                    entries = count_of(found.next_entry_id, "entry")
-                    self._update(len(self._outcomes), f"ledger {ledger_id}: {entries}")
-                await feed.is_read.wait()
+                await target.run(feed.payloads(), on_stored)
+                await feed.finish()
         except BaseException:
             await target.abandon()
             raise
@@ -289,9 +300,9 @@ class _ArchiveImport:
 
 
 class _LedgerImport:
-    """Imports one ledger. After an `error`, its remaining entries are skipped."""
+    """Imports one ledger, unless it has an `error` already."""
 
-    def __init__(self, shared: _Shared, source: ArchivedLedger, turn: asyncio.Event | None = None) -> None:
+    def __init__(self, shared: _Shared, source: ArchivedLedger, turn: asyncio.Event | None) -> None:
         self.begun = asyncio.Event()
         self._turn = turn  # the `begun` of the previous ledger
         self._shared = shared
@@ -307,113 +318,135 @@ class _LedgerImport:
             scope = f"{records.archive} {source.ledger_id} ".encode()
             self._marker = hashlib.sha256(scope + self._digest).hexdigest()[:_SHORT_DIGITS].encode()
         self._is_creator = False
-        self._fenced_id: LedgerId | None = None  # of an earlier attempt that this import replaces
-        self._appender: EntryAppender | None = None
-        self._writer: LedgerWriter | None = None
+        self._unfinished_id: LedgerId | None = None  # while the ledger has the marker
         self._ledger_id: LedgerId | None = None
-        self._state: ImportState | None = None  # set once the ledger is complete
+        self._state: ImportState = "failed"
         self.error: BkctlError | None = None
 
     def outcome(self) -> ImportedLedger:
-        return _outcome(self._source, self._ledger_id, self._state or "failed", self.error)
+        return _outcome(self._source, self._ledger_id, self._state, self.error)
 
-    async def check(self) -> None:
-        """Raise the error with which the import would begin."""
-        if await self._find_existing() is None:
-            custom = {**self._source.metadata.custom_metadata, IMPORTING_KEY: self._marker}
-            with self._suggesting_new_ids(LedgerFencedError), self._suggesting_new_ids(ConflictError):
-                await check_placement(
-                    self._client, self._replication(), custom, self._progress, self._kept_id
-                )
-
-    def _replication(self) -> RequestedReplication:
-        metadata = self._source.metadata
-        archived = Replication(metadata.ensemble_size, metadata.write_quorum_size, metadata.ack_quorum_size)
-        return RequestedReplication(*self._shared.sizes, archived)
-
-    async def take(self, payloads: list[bytes], *, is_last: bool) -> None:
-        if self.error or self._state:
-            return
+    async def run(self, payloads: AsyncIterable[list[bytes]], on_stored: Callable[[int], None]) -> None:
+        """Import the ledger, or check in a dry run whether that would fail."""
+        step = self._check if self._shared.dry_run else self._import
         try:
-            with self._suggesting_new_ids(LedgerFencedError):
-                if not payloads:
-                    async with supervised(self._shared.raise_if_blocked):
-                        await self._begin()
-                elif self._appender is not None:
-                    await self._append(self._appender, payloads)
-                    self._shared.appended_s = asyncio.get_running_loop().time()
-                if is_last and not self._state:
-                    await self._finish()
+            if self.error is None:
+                async with supervised(self._shared.raise_if_blocked):
+                    self._state = await step(payloads, on_stored)
         except BkctlError as error:
             self.error = error
             await self.abandon()
-
-    @contextmanager
-    def _suggesting_new_ids(self, kind: type[BkctlError]) -> Iterator[None]:
-        try:
-            yield
-        except kind as error:
-            if self._records is not None:
-                raise
-            raise kind(f"{error} (--new-ids imports the ledger with a new id)") from error
+        self.begun.set()
 
     async def abandon(self) -> None:
-        """Stop writing, and delete the ledger if this import has created it and it is incomplete."""
-        writer, self._writer = self._writer, None
-        if writer is None or self._state:
+        """Delete the unfinished ledger if this import has created it, and otherwise report it."""
+        if (ledger_id := self._unfinished_id) is None:
             return
-        await writer.abort()
-        if self._is_creator and await discard_ledger(self._client, writer.ledger_id, self._is_partial):
+        if self._is_creator and await discard_ledger(self._client, ledger_id, self._is_marked):
             self._ledger_id = None
         else:
-            self._shared.unfinished.append(writer.ledger_id)
+            self._shared.unfinished.append(ledger_id)
+        self._unfinished_id = None
+
+    async def _check(
+        self, payloads: AsyncIterable[list[bytes]], on_stored: Callable[[int], None]
+    ) -> ImportState:
+        if (found := await self._find_existing()) is None:
+            with self._suggesting_new_ids():
+                await check_placement(
+                    self._client, self._replication(), self._custom_metadata(), self._progress, self._kept_id
+                )
+        elif not self._is_marked(found.value):
+            await self._loader(found).load(payloads, on_stored)
+        return "can be imported"
+
+    async def _import(
+        self, payloads: AsyncIterable[list[bytes]], on_stored: Callable[[int], None]
+    ) -> ImportState:
+        archived, found = self._source.metadata, await self._find_existing()
+        await self._record_id()
+        loader = self._loader(found := found or await self._create())
+        self.begun.set()
+        if not self._is_marked(found.value):
+            await loader.load(payloads, on_stored)
+            return "repaired" if loader.has_stored else "there already"
+        self._unfinished_id = self._ledger_id
+        if self._is_creator:
+            await self._record_id()
+        on_stored(0)
+        await loader.update(self._begun)
+        await loader.load(payloads, on_stored)
+        await loader.update(
+            lambda there: replace(
+                there,
+                password=archived.password or b"",
+                ctime_ms=archived.ctime_ms,
+                custom_metadata=archived.custom_metadata,
+            )
+        )
+        self._unfinished_id = None
+        return "imported"
+
+    def _loader(self, found: Versioned[LedgerMetadata]) -> EntryLoader:
+        assert self._ledger_id is not None
+        shared, archived = self._shared, self._source.metadata
+        reader = None if self._is_creator else shared.reader
+        return EntryLoader(self._client, self._ledger_id, found, archived, reader, dry_run=shared.dry_run)
+
+    def _begun(self, metadata: LedgerMetadata) -> LedgerMetadata:
+        """Return the metadata as it is while the entries are stored."""
+        archived = self._source.metadata
+        marked = replace(metadata, custom_metadata=self._custom_metadata())
+        return replace(
+            marked, state=archived.state, last_entry_id=archived.last_entry_id, length=archived.length
+        )
+
+    def _custom_metadata(self) -> dict[str, bytes]:
+        return {**self._source.metadata.custom_metadata, IMPORTING_KEY: _MARKER_PREFIX + self._marker}
 
     # -- existing ledgers --------------------------------------------------------------------------
 
     def _is_marked(self, there: LedgerMetadata) -> bool:
-        return there.custom_metadata.get(IMPORTING_KEY) in (self._marker, self._digest)
+        return _marker_of(there) in (self._marker, self._digest)
 
-    def _is_complete(self, there: LedgerMetadata) -> bool:
-        """Return whether this is the archived ledger or an import of it, with all its entries."""
-        wanted = self._source.metadata
-        has_end = there.closed and (there.last_entry_id, there.length) == (
-            wanted.last_entry_id,
-            wanted.length,
-        )
-        is_same = (there.password or b"", there.ctime_ms) == (wanted.password or b"", wanted.ctime_ms)
-        return has_end and (is_same or self._is_marked(there))
+    async def _find_existing(self) -> Versioned[LedgerMetadata] | None:
+        """Return the archived ledger or an import of it, or None if one must be created.
 
-    def _is_partial(self, there: LedgerMetadata) -> bool:
-        return self._is_marked(there) and not self._is_complete(there)
-
-    def _is_fenced_attempt(self, there: LedgerMetadata) -> bool:
-        return self._is_partial(there) and there.state is not MetadataState.OPEN
-
-    async def _find_existing(self) -> tuple[LedgerId, Versioned[LedgerMetadata]] | None:
-        """Return the ledger that is complete or can be resumed, or None if one must be created.
-
-        Raises ConflictError if the archived id is wanted, and a ledger that is neither has it.
+        Raises ConflictError if it does not have the requested sizes, or another ledger has the wanted id.
         """
-        ledger_id = (
-            self._source.ledger_id if self._records is None else await self._recorded_id(self._records)
-        )
+        source = self._source
+        ledger_id = source.ledger_id if self._records is None else await self._recorded_id(self._records)
         if ledger_id is None:
             return None
         try:
             found = await self._client.metadata.ledgers.read(ledger_id)
         except NoSuchLedgerOnMetadataServerError:
             return None
-        if self._is_fenced_attempt(found.value):
-            self._fenced_id = ledger_id
-            obstacle = f"ledger {ledger_id} was fenced before its import finished"
-        elif self._is_complete(found.value) or self._is_marked(found.value):
-            return ledger_id, found
-        else:
-            obstacle = f"another ledger has the id {ledger_id}"
-        if self._records is None:
+        there = found.value
+        is_copy = IMPORTING_KEY not in there.custom_metadata and source.is_copy_of(there)
+        if self._is_marked(there) or (is_copy and source.has_end_of(there)):
             self._ledger_id = ledger_id
-            raise ConflictError(f"{obstacle}; use --new-ids")
-        return None
+            self._require_sizes(there)
+            return found
+        if self._records is not None:
+            return None
+        self._ledger_id = ledger_id
+        if is_copy and source.is_snapshot:
+            raise ConflictError(
+                f"ledger {ledger_id} exists, and the archive has only a snapshot of it; use --new-ids"
+            )
+        raise ConflictError(f"another ledger has the id {ledger_id}; use --new-ids")
+
+    def _require_sizes(self, there: LedgerMetadata) -> None:
+        sizes = _sizes_of(there)
+        pairs = zip(self._shared.sizes, astuple(sizes), strict=True)
+        if any(wanted not in (None, size) for wanted, size in pairs):
+            is_own = self._records is not None or self._is_marked(there)
+            remedy = "delete it first" if is_own else "use --new-ids for a copy with other sizes"
+            raise ConflictError(
+                f"ledger {self._ledger_id} exists with -E {sizes.ensemble_size} -Q {sizes.write_quorum_size}"
+                f" -A {sizes.ack_quorum_size}, which an import cannot change; {remedy}"
+            )
 
     async def _recorded_id(self, records: ImportProgress) -> LedgerId | None:
         """Return the new id that an earlier attempt has given to the ledger, if any."""
@@ -424,114 +457,84 @@ class _LedgerImport:
         # The attempt has ended during the creation, so only the marker identifies its ledger.
         return await self._shared.find_marked(self._marker)
 
-    # -- writing -----------------------------------------------------------------------------------
-
-    async def _begin(self) -> None:
-        if (existing := await self._find_existing()) is not None:
-            self._ledger_id = existing[0]
-            await self._record_id()
-            await self._resume(*existing)
-        else:
-            await self._record_id()
-            try:
-                await self._create_writer()
-            except NotEnoughBookiesError:  # nothing was created, so the next import need not search for it
-                if self._records is not None:
-                    await self._records.forget(self._marker)
-                raise
-            await self._record_id()
-        if self._writer is not None:
-            self._writer._publishes_at_end = False  # readers reject an unfinished import
-            self._appender = EntryAppender(self._writer, None, self._client.metadata.tree)
-
     async def _record_id(self) -> None:
         if self._records is not None:
             await self._records.record(self._marker, self._ledger_id)
 
-    async def _create_writer(self) -> None:
-        ledger_id = self._kept_id
-        recreating = (
-            nullcontext() if ledger_id is None else self._client.metadata.ledgers.recreating(ledger_id)
-        )
-        with recreating, self._suggesting_new_ids(ConflictError):
-            self._writer = await self._create(ledger_id)
-        self._ledger_id, self._is_creator = self._writer.ledger_id, True
+    # -- new ledgers -------------------------------------------------------------------------------
 
-    async def _create(self, ledger_id: LedgerId | None) -> LedgerWriter:
-        metadata = self._source.metadata
-        requested = self._replication()
+    def _replication(self) -> RequestedReplication:
+        return RequestedReplication(*self._shared.sizes, _sizes_of(self._source.metadata))
+
+    @contextmanager
+    def _suggesting_new_ids(self) -> Iterator[None]:
+        try:
+            yield
+        except (ConflictError, LedgerFencedError) as error:
+            if self._records is not None:
+                raise
+            raise type(error)(f"{error} (--new-ids imports the ledger with a new id)") from error
+
+    async def _create(self) -> Versioned[LedgerMetadata]:
+        ledgers, ledger_id = self._client.metadata.ledgers, self._kept_id
+        with (
+            nullcontext() if ledger_id is None else ledgers.recreating(ledger_id),
+            self._suggesting_new_ids(),
+        ):
+            try:
+                metadata = await self._place(await self._choose_sizes())
+            except NotEnoughBookiesError:  # nothing was created, so the next import need not search for it
+                if self._records is not None:
+                    await self._records.forget(self._marker)
+                raise
+            if ledger_id is None and self._turn is not None:  # new ids are requested in the archive's order
+                await self._turn.wait()
+            self.begun.set()
+            self._ledger_id, created = await ledgers.create(
+                metadata,
+                ledger_id,
+                creator_token=secrets.randbits(62) + 1,
+                timeout_ms=self._client.settings.store_patience_ms,
+            )
+        self._is_creator = True
+        return created
+
+    async def _choose_sizes(self) -> Replication:
+        requested, archived_size = self._replication(), self._source.metadata.ensemble_size
         chosen = await requested.choose(self._client.metadata.registration)
         sizes, name = chosen.sizes, f"ledger {self._source.ledger_id}"
         if chosen.shortfall:
             warn(self._progress, f"{name}: {chosen.shortfall}")
-        elif requested.ensemble is None and sizes.ensemble_size < metadata.ensemble_size:
+        elif requested.ensemble is None and sizes.ensemble_size < archived_size:
             notify(
                 self._progress,
-                f"the cluster has fewer than {metadata.ensemble_size} bookies, so the ensemble size of"
+                f"the cluster has fewer than {archived_size} bookies, so the ensemble size of"
                 f" {name} is {sizes.ensemble_size}",
             )
-        if ledger_id is None and self._turn is not None:  # new ids are requested in the archive's order
-            await self._turn.wait()
-        self.begun.set()
-        return await self._client.create_ledger(
+        return sizes
+
+    async def _place(self, sizes: Replication) -> LedgerMetadata:
+        """Return the metadata of the new ledger, after its bookies have deleted an earlier one."""
+        archived, custom = self._source.metadata, self._custom_metadata()
+        quorums, password = RoundRobinSchedule(*astuple(sizes)), archived.password or b""
+        if self._kept_id is None:
+            ensemble = await self._client._choose_ensemble(quorums, custom)
+        else:
+            plan = await self._client.reused_ids.prepare(self._kept_id, quorums, custom)
+            ensemble = plan.ensemble
+            if not {*ensemble}.isdisjoint(plan.bookies(IdState.STORED)):
+                password = secrets.token_hex().encode()
+        metadata = LedgerMetadata(
             ensemble_size=sizes.ensemble_size,
             write_quorum_size=sizes.write_quorum_size,
             ack_quorum_size=sizes.ack_quorum_size,
-            digest_type=metadata.digest_type or DigestType.CRC32C,
-            password=metadata.password or b"",
-            custom_metadata={**metadata.custom_metadata, IMPORTING_KEY: self._marker},
-            ledger_id=ledger_id,
+            segments=(Segment(FIRST_ENTRY_ID, ensemble),),
+            digest_type=archived.digest_type or DigestType.CRC32C,
+            password=password,
+            ctime_ms=now_ms(),
         )
+        return self._begun(metadata)
 
-    async def _resume(self, ledger_id: LedgerId, found: Versioned[LedgerMetadata]) -> None:
-        there = found.value
-        if not self._is_marked(there):
-            self._state = "there already"
-        elif self._is_complete(there):
-            await self._unmark(ledger_id)
-        else:
-            begun = replace(there, segments=(Segment(FIRST_ENTRY_ID, there.last_segment.ensemble),))
-            stored = await self._client.metadata.ledgers.write(ledger_id, begun, found.version)
-            self._writer = attach_writer(self._client, ledger_id, stored)
 
-    async def _append(self, appender: EntryAppender, payloads: list[bytes]) -> None:
-        if self._is_creator:
-            await appender.append(payloads)
-            return
-        for batch in batched(payloads, _REWRITES_AT_ONCE):
-            await appender.append(list(batch))
-            await appender.finish()
-
-    async def _finish(self) -> None:
-        assert self._appender is not None
-        assert self._writer is not None
-        await self._appender.finish()
-        await self._writer.close()
-        if self._writer.length != self._source.metadata.length:
-            raise CorruptDataError(
-                f"ledger {self._writer.ledger_id} has {self._writer.length} bytes, but the archived one had"
-                f" {self._source.metadata.length}"
-            )
-        if self._records is not None:
-            for ledger_id in self._fenced_id, self._source.ledger_id:
-                if ledger_id is not None:
-                    await discard_ledger(self._client, ledger_id, self._is_fenced_attempt)
-        await self._unmark(self._writer.ledger_id)
-
-    async def _unmark(self, ledger_id: LedgerId) -> None:
-        """Remove the import marker, and restore the archived creation time."""
-        ledgers = self._client.metadata.ledgers
-        while True:
-            found = await ledgers.read(ledger_id)
-            if not self._is_complete(found.value):
-                raise ConflictError(f"ledger {ledger_id} was replaced during its import; use --new-ids")
-            custom = {
-                key: value for key, value in found.value.custom_metadata.items() if key != IMPORTING_KEY
-            }
-            whole = replace(found.value, custom_metadata=custom, ctime_ms=self._source.metadata.ctime_ms)
-            try:
-                await ledgers.write(ledger_id, whole, found.version)
-            except MetadataVersionError:  # re-replication changed an ensemble in the meantime
-                continue
-            self._state = "imported"
-            return
+def _sizes_of(metadata: LedgerMetadata) -> Replication:
+    return Replication(metadata.ensemble_size, metadata.write_quorum_size, metadata.ack_quorum_size)

@@ -151,6 +151,9 @@ class Oracle:
             ledger.open_version = max(ledger.open_version, node.version)
         for segment in after.segments:
             assert len(set(segment.ensemble)) == after.ensemble_size, f"I7: {ledger.name} has {segment}"
+        if ledger.source is not None:
+            has_end = after.closed and after.last_entry_id + 1 == ledger.sent
+            assert has_end, f"I29: other clients can take {ledger.name} for a shorter ledger"
         if before is not None and not (ledger.mixed and returns):
             self._check_change(ledger, before, after)
 
@@ -172,10 +175,8 @@ class Oracle:
         legal = before.state is after.state or (before.state, after.state) in _LEGAL
         assert legal, f"I8: {ledger.name} was {before.state.name} and is {after.state.name}"
         self._check_given_up(ledger, before, after)
-        if ledger.source is not None and not ledger.is_importing:
-            is_complete = after.closed and after.last_entry_id + 1 == ledger.sent
-            assert is_complete, f"I29: the unfinished {ledger.name} has lost its marker"
-            ledger.acknowledged = ledger.sent
+        if IMPORTING_KEY in before.custom_metadata and not ledger.is_importing:
+            self._check_imported(ledger)
         assert not after.closed or after.last_entry_id < ledger.sent or ledger.mixed, (
             f"I2: {ledger.name} ends at entry {after.last_entry_id}, which its writer has never sent"
         )
@@ -188,8 +189,17 @@ class Oracle:
             )
         if before.state is after.state and not ledger.mixed:
             self._check_joined(ledger, before)
-        if ledger.protected and before.state is after.state:
+        if ledger.protected and before.state is after.state and not ledger.is_importing:
             self._check_replaced(ledger, before)
+
+    def _check_imported(self, ledger: Ledger) -> None:
+        """Check that an import has stored each entry on an ack quorum before it removes the marker."""
+        ledger.acknowledged = ledger.sent
+        for entry_id in range(ledger.sent):
+            count = sum(self.has(bookie_id, ledger, entry_id) for bookie_id in ledger.write_set(entry_id))
+            assert count >= ledger.metadata.ack_quorum_size, (
+                f"I29: {ledger.name} has lost its marker, but entry {entry_id} has {count} replicas"
+            )
 
     def _check_given_up(self, ledger: Ledger, before: LedgerMetadata, after: LedgerMetadata) -> None:
         """Check that the operator gives up only what is lost, and stop protecting that."""

@@ -218,12 +218,10 @@ class ReuseSimulation(Simulation):
             return
         self.world.covered["unfinished import"] += 1
         try:
-            reader = await open_reader(client, ledger.ledger_id, None)
+            await open_reader(client, ledger.ledger_id, None)
         except BkctlError:
             return
-        assert reader.last_add_confirmed + 1 == ledger.sent, (
-            f"I29: the unfinished {ledger.name} can be read, and ends at entry {reader.last_add_confirmed}"
-        )
+        assert not ledger.is_importing, f"I29: the unfinished {ledger.name} can be opened"
 
 
 def _identity_in_fence(metadata: LedgerMetadata) -> bytes | None:

@@ -1,17 +1,19 @@
 """A failed import leaves nothing that looks like a complete ledger, and repeating it completes it."""
 
 import asyncio
+import hashlib
 import io
 from dataclasses import replace
 
 import pytest
 
 from bkctl.client import BookKeeper
-from bkctl.errors import ConflictError, CorruptDataError, LedgerFencedError, ReadError
+from bkctl.errors import CorruptDataError, LedgerFencedError, ReadError
+from bkctl.formats import ledger_metadata
 from bkctl.metadata.import_progress import ImportProgress
 from bkctl.operations import BookKeeperAdmin, Progress
 from bkctl.operations.ledgers import import_
-from bkctl.operations.ledgers.archive import ArchiveWriter
+from bkctl.operations.ledgers.archive import ArchiveWriter, read_archive
 from bkctl.operations.ledgers.discard import discard_if_empty, discard_ledger
 from bkctl.operations.ledgers.reading import open_reader
 from tests.unit.operations.sqlite_cluster import EMPTY, bookie, read_ledger, stored_ids
@@ -96,18 +98,34 @@ async def test_the_ledger_of_a_killed_import_is_unreadable_until_it_is_resumed(u
 
 
 @with_any_ids
-async def test_a_recovery_does_not_complete_a_killed_import(uri, tmp_path, new_ids):
+async def test_a_recovery_does_not_shorten_a_killed_import(uri, tmp_path, new_ids):
     async with bookie(uri, tmp_path), await BookKeeper.connect(uri) as client:
         ledger_id = await leave_partial_ledger(client, uri, new_ids=new_ids)
-        await client.recover_ledger(ledger_id)
+        assert (await client.recover_ledger(ledger_id)).metadata.value.last_entry_id == 2
         with pytest.raises(ReadError, match="its import has not finished"):
             await client.open_ledger_no_recovery(ledger_id)
-        if not new_ids:
-            (error,) = (await run_import(client)).errors
-            assert (type(error), "--new-ids" in str(error)) == (ConflictError, True)
-        replacement = (await run_import(client, new_ids=True)).ledgers[1]
-        assert await read_ledger(uri, replacement.ledger_id) == PAYLOADS[71]
-        assert ledger_id not in await stored_ids(uri)
+        assert (await run_import(client, new_ids=new_ids)).ledgers[1].ledger_id == ledger_id
+        assert await contents(uri) == [*PAYLOADS.values()]
+
+
+@pytest.mark.parametrize("step", ["none", "fence_ledger", "recover_ledger"])
+async def test_the_open_or_recovered_ledger_of_an_earlier_release_is_completed(uri, tmp_path, step):
+    (*_, (archived, _)) = read_archive(archive())
+    marker = hashlib.sha256(ledger_metadata.encode(archived.metadata)).hexdigest().encode()
+    async with bookie(uri, tmp_path), await BookKeeper.connect(uri) as client:
+        writer = await client.create_ledger(
+            ensemble_size=1,
+            write_quorum_size=1,
+            ack_quorum_size=1,
+            ledger_id=71,
+            custom_metadata={"bkctl.importing": marker},
+        )
+        await writer.append_many(PAYLOADS[71][:2])
+        await writer.abort()
+        if step != "none":
+            await getattr(client, step)(71)
+        assert [each.state for each in (await run_import(client)).ledgers] == ["imported"] * 2
+        assert await contents(uri) == [*PAYLOADS.values()]
 
 
 async def test_a_ledger_whose_new_id_was_not_recorded_is_found(uri, tmp_path):
@@ -115,7 +133,7 @@ async def test_a_ledger_whose_new_id_was_not_recorded_is_found(uri, tmp_path):
         store, ledger_id = client.metadata, await leave_partial_ledger(client, uri, new_ids=True)
         marker = (await store.ledgers.read(ledger_id)).value.custom_metadata["bkctl.importing"]
         ((name,), _) = await store.tree.children(IMPORTS)
-        await ImportProgress(store.tree, store.root, name, 0).record(marker, None)
+        await ImportProgress(store.tree, store.root, name, 0).record(marker.removeprefix(b"closed:"), None)
         assert (await run_import(client, new_ids=True)).ledgers[1].ledger_id == ledger_id
 
 

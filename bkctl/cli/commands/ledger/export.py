@@ -38,8 +38,10 @@ def export(
     `bkctl ledger export 42 43 --to ledgers.tar`
     `bkctl ledger export 42 | bkctl -C other ledger import -`
 
-    The digest of each entry is verified. An open ledger is exported up to its last add confirmed, and is
-    closed in the archive. If the command is interrupted, run it again to resume.
+    The digest of each entry is verified. If the command is interrupted, run it again to resume.
+
+    An open ledger is exported as a snapshot, with every entry that was acknowledged before. It fails if its
+    writer does not confirm the last entries, for example because it has died; use 'ledger recover' then.
 
     The file is a tar archive. It contains the ledgers' passwords, so only its owner can read it. Its members
     `42/entries/…` hold payloads in the format of 'bkctl ledger write --entry-per len'.
@@ -64,9 +66,10 @@ def export(
 
 
 def _row(ledger: "ExportedLedger") -> Row:
+    state = "snapshot" if ledger.snapshot else "exported"
     return {
         "ledger_id": ledger.ledger_id,
-        "state": "exported" if ledger.error is None else "failed",
+        "state": state if ledger.error is None else "failed",
         "entries": ledger.entries,
         "payload_bytes": ledger.payload_bytes,
         "error": None if ledger.error is None else str(ledger.error),
@@ -75,4 +78,5 @@ def _row(ledger: "ExportedLedger") -> Row:
 
 def _sentence(row: Row) -> str:
     size = f"{count_of(row['entries'], 'entry')}, {format_bytes(row['payload_bytes'])}"
-    return f"ledger {row['ledger_id']}: exported {size}"
+    snapshot = "; a snapshot from before the ledger was closed" if row["state"] == "snapshot" else ""
+    return f"ledger {row['ledger_id']}: exported {size}{snapshot}"

@@ -32,12 +32,13 @@ _COLUMNS = [
     Column("entries"),
     Column("payload_bytes", text=format_bytes),
     Column("error"),
+    Column("snapshot"),
 ]
 
 
 @Traits(
     changes=True,
-    dry_run="Only check the file, and whether the cluster can take its ledgers.",
+    dry_run="Only check the file, and whether the cluster has or can take its ledgers.",
     columns=lambda: _COLUMNS,
 )
 def import_(
@@ -56,11 +57,14 @@ def import_(
     `bkctl ledger import ledgers.tar`
     `bkctl -C prod ledger export 42 | bkctl -C test ledger import - --new-ids`
 
-    Existing ledgers are not changed. If the command fails or is interrupted, run it again to resume. A ledger
-    that was recovered before its deletion needs --new-ids, because its bookies keep its id fenced.
+    If a ledger exists, its replicas are compared with the archive. It is "there already" if they are equal,
+    and "repaired" if its bookies lacked entries and have received them. It fails if an entry differs.
 
-    A ledger keeps each size that -E, -Q or -A does not set, so more replicas need both -E and -Q. The kept
-    sizes are reduced if too few bookies are writable.
+    If the command fails or is interrupted, run it again to resume. A ledger that was recovered before its
+    deletion needs --new-ids, because its bookies keep its id fenced.
+
+    A new ledger keeps each size that -E, -Q or -A does not set, but gets at least two replicas. The kept
+    sizes are reduced if too few bookies are writable. The sizes of an existing ledger cannot be changed.
 
     Exit code 9: some ledgers could not be imported.
     """
@@ -116,6 +120,7 @@ def _row(ledger: "ImportedLedger") -> Row:
         "entries": ledger.entries,
         "payload_bytes": ledger.payload_bytes,
         "error": None if ledger.error is None else str(ledger.error),
+        "snapshot": ledger.snapshot,
     }
 
 
@@ -123,4 +128,5 @@ def _sentence(row: Row) -> str:
     source = row["source_ledger_id"]
     new_id = "" if row["ledger_id"] in (None, source) else f" as ledger {row['ledger_id']}"
     size = f"{count_of(row['entries'], 'entry')}, {format_bytes(row['payload_bytes'])}"
-    return f"ledger {source}: {row['state']}{new_id}; {size}"
+    snapshot = "; a snapshot from before the ledger was closed" if row["snapshot"] else ""
+    return f"ledger {source}: {row['state']}{new_id}; {size}{snapshot}"

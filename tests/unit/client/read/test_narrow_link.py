@@ -174,6 +174,8 @@ def _members(archive):
 async def test_many_ledgers_are_exported_in_few_round_trips_as_they_would_be_singly():
     cluster, expected = DistantCluster(3, 1000, 100), []
     ids = [(await prepare(cluster, [n] * (n % 4 + 1), closed=n != 7)).ledger_id for n in range(20)][::-1]
+    for bookie in cluster.bookies.values():  # the writer of the open ledger has not added an entry yet
+        del bookie.ledgers[ids[-8]]
     async with cluster.client() as client:
         result, took_s = await timed(export_inline(client, [999, *ids], together := io.BytesIO()))
         for ledger_id in ids:
