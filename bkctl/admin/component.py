@@ -3,9 +3,11 @@
 Each service imports its libraries when it opens, so that a bookie loads only what its configuration requires.
 """
 
+import asyncio
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING
 
+from bkctl.admin.local_token import offer_token
 from bkctl.config.bookie import BookieSettings
 from bkctl.formats.service_info import ADMIN_GRPC, HTTP, Endpoint
 from bkctl.metadata.event_history import EventQueue
@@ -50,6 +52,7 @@ class AdminComponent:
         self._security = security
         self._service: AdminService | None = None
         self._listener: LazyListener | None = None
+        self._token_socket: asyncio.Server | None = None
         self._http: HttpServer | None = None
         self._routes: BookieRoutes | None = None
         self._commands: CommandRunner | None = None
@@ -65,12 +68,12 @@ class AdminComponent:
             from bkctl.admin.tls import grpc_tls_context
 
             self._service = AdminService(view, self._security)
-            authorizer = Authorizer(
-                settings, certificates=settings.tls and settings.tls_client_authentication
-            )
+            authorizer = Authorizer(settings, settings.grpc_ca, admits_owner=True)
             self._listener = LazyListener(self._service, authorizer, grpc_tls_context(view.keys))
             port = await self._listener.open(settings.admin_host, settings.admin_port)
             host = _advertised_host(settings.admin_host, view.address)
+            if authorizer.local_token:
+                self._token_socket = await offer_token(Address(host, port), authorizer.local_token)
             endpoints.append(
                 Endpoint("admin", host, port, ADMIN_GRPC, extensions=_tls_extensions(settings.tls))
             )
@@ -113,6 +116,8 @@ class AdminComponent:
 
     async def close(self) -> None:
         """Stop the listeners and cancel the work that requests have started."""
+        if self._token_socket is not None:
+            self._token_socket.close()
         if self._http is not None:
             await self._http.close()
         for part in (self._routes, self._commands):

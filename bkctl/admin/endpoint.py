@@ -5,6 +5,7 @@ from dataclasses import dataclass, field
 from functools import lru_cache
 from typing import TYPE_CHECKING
 
+from bkctl.admin.local_token import request_token
 from bkctl.formats.service_info import HTTP, BookieServiceInfo
 from bkctl.runtime.addresses import WILDCARD_HOSTS
 from bkctl.security.credentials import process_access, proxy_of
@@ -49,6 +50,17 @@ class AdminEndpoint:
         from bkctl.security.secrets import read_token
 
         return {"Authorization": f"Bearer {read_token(credentials.admin_token)}"}
+
+    async def grpc_headers(self, timeout_s: float) -> dict[str, str]:
+        """Return `headers`, but prefer the token that a bookie on this machine offers to its owner.
+
+        A process without any credentials stays anonymous, as it does on the bookie port.
+        """
+        credentials = self.access or process_access()
+        may_be_owner = credentials is not None and credentials.has_credentials and self.proxy is None
+        if may_be_owner and (token := await request_token(self.address, timeout_s)):
+            return {"Authorization": f"Bearer {token}"}
+        return self.headers
 
     @property
     def keys(self) -> "ReloadingContext":

@@ -3,22 +3,19 @@
 A unit's user has no admin token, and the admin service may be disabled. A signal could not report an invalid
 file, and SIGHUP would end an earlier release. The socket accepts only root and the process's own user, who
 could also restart it. A request is one byte, and the response is a JSON object.
-
-Source: unix(7), for abstract names and SO_PEERCRED.
 """
 
 import asyncio
 import json
 import logging
 import os
-import socket
-import struct
 import sys
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import asynccontextmanager, closing, suppress
+from contextlib import asynccontextmanager, closing
 from dataclasses import asdict
 from functools import partial
 
+from bkctl.admin.local_socket import peer_of, serve_own_user
 from bkctl.config.reload import ConfigReload, SettingChange
 from bkctl.errors import (
     BadInputError,
@@ -33,7 +30,6 @@ log = logging.getLogger(__name__)
 
 _RELOAD, _DRY_RUN = b"r", b"d"
 _TIMEOUT_S = 30
-_CREDENTIALS = struct.Struct("iII")  # the process, its user and its group
 
 _Reload = Callable[..., Awaitable[ConfigReload]]
 
@@ -43,20 +39,13 @@ def _address(pid: int) -> str:
     return f"\0bkctl-reload-{os.stat('/proc/self/ns/pid').st_ino}-{pid}"
 
 
-def _peer_of(writer: asyncio.StreamWriter) -> tuple[int, int]:
-    """Return the peer's process id and user id."""
-    option = socket.SOL_SOCKET, socket.SO_PEERCRED, _CREDENTIALS.size
-    pid, uid, _ = _CREDENTIALS.unpack(writer.get_extra_info("socket").getsockopt(*option))
-    return pid, uid
-
-
 @asynccontextmanager
 async def serve_reloads(reload: _Reload) -> AsyncIterator[None]:
     """Pass requests to `Reloader.reload` while the block runs, if the socket can be opened."""
     server = None
     if sys.platform == "linux":
         try:
-            server = await asyncio.start_unix_server(partial(_respond, reload), _address(os.getpid()))
+            server = await serve_own_user(_address(os.getpid()), partial(_respond, reload))
         except OSError as error:
             log.warning("'%s' cannot reach this process: %s", Command("bookie config reload --pid"), error)
     try:
@@ -67,17 +56,14 @@ async def serve_reloads(reload: _Reload) -> AsyncIterator[None]:
 
 
 async def _respond(reload: _Reload, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-    with closing(writer), suppress(OSError):
-        if _peer_of(writer)[1] not in (0, os.geteuid()):
+    async with asyncio.timeout(_TIMEOUT_S):
+        if (request := await reader.read(1)) not in (_RELOAD, _DRY_RUN):
             return
-        async with asyncio.timeout(_TIMEOUT_S):
-            if (request := await reader.read(1)) not in (_RELOAD, _DRY_RUN):
-                return
-            try:
-                response = asdict(await reload(dry_run=request == _DRY_RUN))
-            except (BadInputError, RefusedError) as error:
-                response = {"error": str(error), "is_invalid": isinstance(error, BadInputError)}
-            writer.write(json.dumps(response).encode())
+        try:
+            response = asdict(await reload(dry_run=request == _DRY_RUN))
+        except (BadInputError, RefusedError) as error:
+            response = {"error": str(error), "is_invalid": isinstance(error, BadInputError)}
+        writer.write(json.dumps(response).encode())
 
 
 async def request_reload(pid: int, *, dry_run: bool = False) -> ConfigReload:
@@ -99,7 +85,7 @@ async def request_reload(pid: int, *, dry_run: bool = False) -> ConfigReload:
     except OSError as error:
         raise missing from error
     with closing(writer):
-        peer, uid = _peer_of(writer)
+        peer, uid = peer_of(writer)
         if peer != pid:
             raise missing
         if os.geteuid() not in (0, uid):

@@ -12,7 +12,7 @@ import time
 
 from bkctl.admin.component import http_bind_address
 from bkctl.autorecovery.metrics import AutorecoveryMetrics
-from bkctl.config.bookie import BookieSettings, open_services_warning
+from bkctl.config.bookie import BookieSettings
 from bkctl.errors import BookieStartError, MetadataStoreError
 from bkctl.metadata.event_history import EventQueue
 from bkctl.metadata.retry import is_temporary
@@ -46,8 +46,6 @@ class AutorecoveryHttpService:
                 self._name,
             )
             return
-        if found := open_services_warning(self._settings, http_only=True):
-            log.warning("%s", found)
         from bkctl.admin.http.autorecovery_routes import AutorecoveryRoutes
         from bkctl.admin.http.cluster_routes import ClusterRoutes
         from bkctl.admin.http.command_runner import CommandRunner

@@ -7,7 +7,7 @@ from typing import Any
 from bkctl.config import fields as config_fields
 from bkctl.config import file as config_file
 from bkctl.config import system_properties
-from bkctl.config.fields import setting
+from bkctl.config.fields import Auto, is_auto, nominal, setting
 from bkctl.errors import BadInputError
 from bkctl.formats import properties
 
@@ -162,6 +162,20 @@ class AccessSettings(TlsSettings):
     names of the cluster. Empty: connect directly.
     """
 
+    @property
+    def has_credentials(self) -> bool:
+        """Whether the process proves its identity to others, or requires that of its clients."""
+        return bool(
+            self.client_login
+            or self.jaas_file
+            or self.tls_client_authentication
+            or self.zk_user
+            or (self.zk_tls and self.zk_key_store)
+            or self.oxia_token
+            or self.oxia_key_store
+            or self.admin_token
+        )
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PlacementKeys(AccessSettings):
@@ -232,8 +246,10 @@ class ClientConf(PlacementKeys):
 class SecuritySettings(ClientConf):
     """Adds the server-side settings that control access to a bookie and its admin services."""
 
-    tls_required: bool = setting("bkctl.tlsRequired", False)
-    """Reject all plaintext requests. `false`: each client chooses, as with Apache BookKeeper."""
+    tls_required: bool | Auto[bool] = setting("bkctl.tlsRequired", Auto(False))
+    """Reject all plaintext requests. `auto`: with `tlsClientAuthentication=true`. `false`: each client
+    chooses, as with Apache BookKeeper, and a plaintext client needs no certificate.
+    """
     server_login: str = setting("bookieAuthProviderFactoryClass", "")
     """How clients must authenticate. `org.apache.bookkeeper.sasl.SASLBookieAuthProviderFactory`: by password
     or Kerberos. `org.apache.bookkeeper.tls.BookieAuthZFactory`: by a certificate with a role. Empty: no
@@ -261,13 +277,46 @@ class SecuritySettings(ClientConf):
     """A file with a line `NAME: TOKEN` for each user of the admin services."""
     open_paths: tuple[str, ...] = setting(
         "bkctl.openPaths",
-        ("/metrics", "/heartbeat", "/api/v1/bookie/is_ready", "/grpc.health.v1.Health/Check"),
+        (
+            "/metrics",
+            "/heartbeat",
+            "/api/v1/bookie/is_ready",
+            "/api/v1/bookie/state",
+            "/grpc.health.v1.Health/Check",
+        ),
     )
     """The paths that need no authentication, even if the admin services otherwise require it."""
-    reject_unauthenticated: bool = setting("bkctl.refuseStrangers", False)
-    """If no authentication is configured, restrict remote clients of the admin services to `bkctl.openPaths`.
-    `false`: serve all clients, and log a warning.
+    reject_unauthenticated: bool | Auto[bool] = setting("bkctl.refuseStrangers", Auto(False))
+    """Restrict the anonymous clients of an admin service without tokens, a CA or permissions to
+    `bkctl.openPaths`. `auto`: if the process requires or has any credentials. `true`: otherwise too, but then
+    only remote clients. `false`: serve all clients, as Apache BookKeeper does.
     """
+
+    def __post_init__(self) -> None:
+        if is_auto(self.tls_required):
+            object.__setattr__(self, "tls_required", Auto(self.tls_client_authentication))
+        if is_auto(self.reject_unauthenticated):
+            object.__setattr__(self, "reject_unauthenticated", Auto(self.has_credentials))
+
+    @property
+    def requires_tls(self) -> bool:
+        """Whether the bookie port rejects plaintext requests."""
+        return nominal(self.tls_required)
+
+    @property
+    def grpc_ca(self) -> str:
+        """The CAs whose certificates authenticate clients of the gRPC admin service, or ""."""
+        return self.tls_trust_store if self.tls and self.tls_client_authentication else ""
+
+    @property
+    def http_ca(self) -> str:
+        """The CAs whose certificates authenticate HTTP clients, or ""."""
+        return self.http_trust_store if self.http_tls else ""
+
+    @property
+    def has_credentials(self) -> bool:
+        demanded = self.server_login or self.rights_file or self.admin_tokens or self.http_ca
+        return bool(demanded) or super().has_credentials
 
 
 def remove_unsupported_provider(found: config_file.ConfigValues) -> list[str]:

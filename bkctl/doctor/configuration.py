@@ -2,11 +2,12 @@
 
 from contextlib import suppress
 
+from bkctl.admin.authorizer import involves_credentials
 from bkctl.admin.component import http_bind_address
 from bkctl.client.config_check import own_client_warning, warnings_of, with_usable_client_key
 from bkctl.client.transport.handshake import credentials_of
 from bkctl.config.bookie import BookieSettings
-from bkctl.config.fields import nominal
+from bkctl.config.fields import is_auto, nominal
 from bkctl.config.temporary import TEMPORARY_RISK, temporary_directories
 from bkctl.doctor.check import Check, CheckArea, CheckState
 from bkctl.doctor.conflicts import check_conflicts
@@ -47,6 +48,26 @@ def check_collection_pace(settings: BookieSettings) -> list[Check]:
         return []
     detail = "limits garbage collection even on a filling disk; unless intended, remove these keys and reload"
     return [Check(CheckArea.CONF, "pace", CheckState.INFO, ", ".join(keys), detail)]
+
+
+def check_rejected_clients(settings: BookieSettings) -> list[Check]:
+    """Name the clients that an Apache bookie with these settings serves, but this one rejects by default."""
+    rejected = {}
+    if is_auto(settings.tls_required) and settings.requires_tls:
+        rejected["bkctl.tlsRequired"] = (
+            "tlsClientAuthentication=true rejects clients without TLS, such as brokers, autorecovery and"
+            " shells that lack tlsProviderFactoryClass; enable TLS for them, or admit them without a"
+            " certificate with bkctl.tlsRequired=false"
+        )
+    has_own_rules = settings.admin_tokens or settings.rights_file or settings.http_ca
+    is_default = is_auto(settings.reject_unauthenticated)
+    if settings.http_enabled and is_default and not has_own_rules and involves_credentials(settings):
+        rejected["bkctl.refuseStrangers"] = (
+            "the bookie uses credentials, so the HTTP admin API rejects anonymous clients, such as curl,"
+            " pulsarctl and Kubernetes operators, except for the probes, the metrics and the state; give"
+            " them tokens with bkctl.adminTokens, or admit every client with bkctl.refuseStrangers=false"
+        )
+    return [Check(CheckArea.CONF, "clients", CheckState.INFO, key, text) for key, text in rejected.items()]
 
 
 def unusable_configuration(subject: str, error: str) -> Check:

@@ -112,7 +112,12 @@ def _tls(settings: BookieSettings) -> Iterator[Check]:
     has_https = settings.http_tls and http_bind_address(settings) is not None
     requirements = (
         ("tlsProviderFactoryClass", settings.tls, "tlsKeyStore", settings.tls_key_store),
-        ("bkctl.tlsRequired", settings.tls_required, "tlsProviderFactoryClass", settings.tls),
+        (
+            "bkctl.tlsRequired" if settings.tls_required is True else "tlsClientAuthentication",
+            settings.requires_tls,
+            "tlsProviderFactoryClass",
+            settings.tls,
+        ),
         (
             "tlsClientAuthentication",
             settings.tls and settings.tls_client_authentication,

@@ -44,9 +44,7 @@ def secure(directory: Path) -> None:
     common = tls | {"tlsTrustStore": str(ca_directory.trusted)}
     of_bookies = {
         "tlsKeyStore": str(ca_directory.key_of("bookie")),
-        "bkctl.tlsRequired": "true",
         "bkctl.rightsFile": str(directory / "rights"),
-        "bkctl.refuseStrangers": "true",
     }
     set_values(directory / _BOOKIE_CONF, common | of_bookies)
     set_values(directory / _CLIENT_CONF, common | {"tlsKeyStore": str(ca_directory.key_of("operator"))})

@@ -374,8 +374,13 @@ def bookie_tls_context(settings: SecuritySettings) -> ReloadingContext | None:
         if certificate is not None and (problem := certificate.fault(time.time() * 1000)):
             log.warning("TLS clients will reject the certificate of this bookie: %s", problem)
         return keys
-    if settings.tls_required:
+    if settings.tls_required is True:
         raise BadInputError("bkctl.tlsRequired needs tlsProviderFactoryClass, or no client could connect")
+    if settings.requires_tls:
+        raise BadInputError(
+            "tlsClientAuthentication needs tlsProviderFactoryClass, because clients present certificates only"
+            " with TLS; enable TLS, or admit every client with tlsClientAuthentication=false"
+        )
     return None
 
 

@@ -1,14 +1,16 @@
 """Serves `bkctl top` to browsers by running one terminal process for each browser tab.
 
-Any client that reaches the port can see the cluster, so by default only local connections are possible. A
-browser lets pages from any site open WebSockets to any address, so the server rejects requests with a foreign
-Host or Origin header. The page loads no resources from other servers.
+A view uses the operator's credentials, so every path begins with a random token. The connection is not
+encrypted, so by default only local ones are possible. A browser lets pages from any site open WebSockets to
+any address, so the server rejects requests with a foreign Host or Origin header. The page loads no resources
+from other servers.
 """
 
 import asyncio
 import ipaddress
 import logging
 import re
+import secrets
 import shlex
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
@@ -26,7 +28,7 @@ _END_S = 5.0  # grace period before the processes are killed
 _FOREIGN_FONT = re.compile(r"<link[^>]*fonts\.googleapis\.com[^>]*/>")
 _OWN_FONT = (
     '<style>@font-face { font-family: "Roboto Mono";'
-    ' src: url("/static/fonts/RobotoMono-VariableFont_wght.ttf"); }</style>'
+    ' src: url("static/fonts/RobotoMono-VariableFont_wght.ttf"); }</style>'
 )
 _FOCUS = (  # focus the terminal, so that keys work without a click
     '<script>window.addEventListener("load", () => setTimeout(() =>'
@@ -52,8 +54,8 @@ def validate_host(host: str, *, allow_remote: bool) -> str:
         raise BadInputError(f"specify the address that browsers will use, not {host}")
     if not address.is_loopback and not allow_remote:
         raise RefusedError(
-            f"any client that reaches {host} would see the cluster without authentication; add "
-            "--allow-remote to serve there"
+            f"the view and its token would cross the network to {host} unencrypted; add --allow-remote to"
+            " serve there"
         )
     return str(address)
 
@@ -74,17 +76,18 @@ class ViewServer(Server):
         )  # fmt: skip
         names = {name, "localhost", "127.0.0.1"} if ipaddress.ip_address(host).is_loopback else {name}
         self._names = {f"{known}:{port}" for known in names} | (names if port == 80 else set())
+        self._prefix = f"/{secrets.token_urlsafe(24)}/"
         self._tabs: set[asyncio.Task[None]] = set()
 
     async def run(self, on_ready: Callable[[str], None]) -> None:
         """Serve until cancelled, and then stop all views. Raises OSError if the port cannot be bound."""
-        application = await self._make_app()
-        application.middlewares.append(self._guard)
+        application = web.Application(middlewares=[self._guard])
+        application.add_subapp(self._prefix, await self._make_app())
         runner = web.AppRunner(application, access_log=None, handle_signals=False, shutdown_timeout=1.0)
         await runner.setup()
         try:
             await web.TCPSite(runner, self.host, self.port).start()
-            on_ready(self.public_url)
+            on_ready(self.public_url + self._prefix)
             await asyncio.Event().wait()
         finally:
             await runner.cleanup()
@@ -109,6 +112,7 @@ class ViewServer(Server):
         assert page.text is not None
         page.text = _FOREIGN_FONT.sub(_OWN_FONT, page.text).replace("</body>", _FOCUS)
         page.headers["Content-Security-Policy"] = _POLICY
+        page.headers["Referrer-Policy"] = "same-origin"
         return page
 
     async def handle_websocket(self, request: web.Request) -> web.WebSocketResponse:
@@ -129,4 +133,10 @@ class ViewServer(Server):
             origin is not None and origin.removeprefix("http://") not in self._names
         ):
             raise web.HTTPForbidden(text=f"only pages of {self.public_url} may connect")
+        if not secrets.compare_digest(
+            request.path[: len(self._prefix)].encode(errors="replace"), self._prefix.encode()
+        ):
+            raise web.HTTPForbidden(
+                text="the token is missing or wrong; open the URL that `top --web` printed"
+            )
         return await handler(request)

@@ -1,6 +1,7 @@
 """`bkctl top --web` in a real browser, on a real cluster."""
 
 import asyncio
+import re
 import signal
 import socket
 import subprocess
@@ -9,6 +10,7 @@ import urllib.request
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
+from urllib.parse import urlsplit
 
 import psutil
 import pytest
@@ -40,8 +42,9 @@ def serving(*arguments: str) -> Iterator[tuple[subprocess.Popen[bytes], str]]:
         try:
             assert process.stderr is not None
             told = process.stderr.readline().decode()
-            assert told == f"serving http://127.0.0.1:{port}; Ctrl-C ends it\n"
-            yield process, f"http://127.0.0.1:{port}"
+            url = re.fullmatch(rf"serving (http://127.0.0.1:{port}/[\w-]{{32}}/); Ctrl-C ends it\n", told)
+            assert url, told
+            yield process, url[1]
         finally:
             if process.poll() is None:
                 process.kill()
@@ -85,7 +88,7 @@ def test_a_browser_shows_the_cluster_and_takes_keys(cluster: Cluster, uri: str, 
             await tab.shows("closed")
             await tab.press("e")
             await tab.shows("<b>payload</b>", "write set")
-            assert {url.startswith(f"{address}/") for url in tab.requested} == {True}, tab.requested
+            assert {urlsplit(url).netloc for url in tab.requested} == {urlsplit(address).netloc}
             assert [error for error in tab.errors if "favicon.ico" not in error] == []
 
             other = await browser.open(address)
@@ -152,7 +155,7 @@ def test_only_its_own_page_may_ask(tmp_path: Path) -> None:
     path = tmp_path / "cluster.jsonl"
     recorded.record(path)
     with serving("--replay", str(path)) as (server, address):
-        port = address.rpartition(":")[2]
+        port = urlsplit(address).port
         for way, headers, status in (
             ("/", {}, 200),
             ("/", {"Host": f"localhost:{port}"}, 200),
@@ -161,9 +164,9 @@ def test_only_its_own_page_may_ask(tmp_path: Path) -> None:
             ("/ws", {"Origin": "http://evil.example"}, 403),
             ("/ws", {"Origin": "null"}, 403),
             ("/ws", {"Origin": f"https://127.0.0.1:{port}"}, 403),
-            ("/static/js/textual.js", {"Origin": address}, 200),
+            ("/static/js/textual.js", {"Origin": f"http://127.0.0.1:{port}"}, 200),
         ):
-            assert status_of(f"{address}{way}", headers) == status, (way, headers)
+            assert status_of(address + way[1:], headers) == status, (way, headers)
         assert views(server) == []
         listening = {c.laddr.ip for c in psutil.Process(server.pid).net_connections() if c.status == "LISTEN"}
         assert listening == {"127.0.0.1"}

@@ -1,7 +1,7 @@
 """The HTTP server of a process, which serves Prometheus metrics and Apache BookKeeper's HTTP admin API.
 
 Paths, bodies and status codes match Apache BookKeeper, including the 404 for a wrong method. As there, any
-client that reaches the port may use it, unless authentication is configured (see `bkctl.admin.authorizer`).
+client that reaches the port may use it, unless credentials are configured (see `bkctl.admin.authorizer`).
 There are two differences: cross-site requests from browsers are rejected (see `origin_check`), and no
 response contains a ledger password.
 
@@ -91,7 +91,7 @@ class HttpServer:
         from bkctl.admin.tls import http_tls_context
 
         names = [*settings.http_names, settings.advertised_address]
-        authorizer = Authorizer(settings, certificates=settings.http_tls and bool(settings.http_trust_store))
+        authorizer = Authorizer(settings, settings.http_ca)
         keys = http_tls_context(settings, bookie_keys)
         return cls(metrics, handlers, names=names, authorizer=authorizer, keys=keys)
 

@@ -104,7 +104,8 @@ class AdminClient:
         """Return the channel. After a lost connection, resolve the name again and create a new one."""
         if self._channel is not None and not self._channel.is_lost:
             return self._channel
-        self._metadata = tuple((name.lower(), text) for name, text in self._endpoint.headers.items())
+        headers = await self._endpoint.grpc_headers(self._timeout_s)
+        self._metadata = tuple((name.lower(), text) for name, text in headers.items())
         target = await self._target()
         if (former := self._channel) is not None and former.is_lost:
             self._channel = None

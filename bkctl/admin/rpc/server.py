@@ -82,8 +82,9 @@ class _AuthInterceptor(grpc.aio.ServerInterceptor):  # type: ignore[misc]  # grp
 
     async def _authorize(self, method: str, context: Any) -> None:
         metadata = dict(context.invocation_metadata() or ())
-        port = context.peer().rpartition(":")[2]
-        caller = self._callers.get(int(port), Caller()) if port.isdigit() else Caller()
+        # A connection from another loopback address can have the same source port as a relayed one.
+        host, _, port = context.peer().rpartition(":")
+        caller = self._callers.get(int(port), Caller()) if host == f"ipv4:{_HOST}" else Caller()
         permission = (
             Permission.ADMINISTER if method.rpartition("/")[2] in stubs.MUTATING_METHODS else Permission.READ
         )

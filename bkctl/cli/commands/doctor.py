@@ -186,11 +186,11 @@ def _own_id(settings: "BookieSettings") -> str:
 
 
 def _conf(settings: "BookieSettings", _asked: _Run) -> list[Check]:
-    from bkctl.doctor.configuration import check_collection_pace, check_configuration
+    from bkctl.doctor.configuration import check_collection_pace, check_configuration, check_rejected_clients
     from bkctl.doctor.embedded_store import check_store, store_facts
 
     store = store_facts(settings)
-    found = check_configuration(settings) + check_collection_pace(settings)
+    found = check_configuration(settings) + check_collection_pace(settings) + check_rejected_clients(settings)
     return found + ([] if store is None else check_store(store))
 
 

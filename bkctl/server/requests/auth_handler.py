@@ -77,9 +77,7 @@ class AuthHandler:
 
         def reject() -> None:
             peer.send(rejection)
-            peer.reject(
-                "authentication: attempted without TLS, although bkctl.tlsRequired is set", flush=True
-            )
+            peer.reject("authentication: attempted without TLS, which bkctl.tlsRequired forbids", flush=True)
 
         assert peer.auth is not None
         if peer.auth.held:

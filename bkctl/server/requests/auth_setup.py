@@ -26,7 +26,7 @@ def create_authenticator(settings: SecuritySettings) -> "Authenticator | None":
 
     Raises BadInputError if a file or setting is unusable.
     """
-    if not (settings.server_login or settings.tls_required or settings.rights_file):
+    if not (settings.server_login or settings.requires_tls or settings.rights_file):
         return None
     from bkctl.server.requests.authenticator import Authenticator
 

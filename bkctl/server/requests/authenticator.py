@@ -108,7 +108,7 @@ class Authenticator:
         Raises BadInputError if a file or setting is unusable.
         """
         plugin = server_plugin(settings.server_login) if settings.server_login else None
-        if not (plugin or settings.tls_required or settings.rights_file):
+        if not (plugin or settings.requires_tls or settings.rights_file):
             return None
         new_login = None
         if plugin == CERTIFICATE_ROLES:
@@ -121,7 +121,7 @@ class Authenticator:
                 settings.krb5_conf,
             )
         return cls(
-            tls_required=settings.tls_required,
+            tls_required=settings.requires_tls,
             plugin=plugin,
             new_login=new_login,
             roles=settings.authorized_roles,

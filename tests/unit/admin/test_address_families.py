@@ -111,8 +111,8 @@ async def assert_responds(listener, address):
         async with AdminClient(address, timeout_s=60) as client:
             assert (await client.describe()).bookie_id == "bookie-1"
     else:
-        path = "/" if listener is top else "/metrics"
-        assert (await http_client._request(AdminEndpoint(address), "GET", path))[0] == 200
+        status, _ = await http_client._request(AdminEndpoint(address), "GET", "/metrics")
+        assert status == (403 if listener is top else 200)
 
 
 def remove_ipv6(monkeypatch):

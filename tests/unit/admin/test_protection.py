@@ -90,7 +90,7 @@ async def change(server: BookieServer, protocol: str) -> str:
     """Read something, then change something; return the mode."""
     if protocol == HTTP:
         java = HttpAdminClient(way(server, HTTP), timeout_s=60)
-        await java.state()
+        await java.gc_details()
         return "ro" if await java.set_read_only(True) else "rw"
     async with AdminClient(way(server, ADMIN_GRPC), timeout_s=60) as admin:
         await admin.describe()
@@ -209,17 +209,6 @@ def test_a_secret_on_the_command_line_is_refused() -> None:
         load_bookie_settings(None, {"httpServerKeyStorePassword": "s3cret"})
 
 
-OPEN = {"httpServerEnabled": "true", "bkctl.adminHost": "0.0.0.0"}
-
-
-def test_unprotected_services_cause_one_warning() -> None:
-    settings = load_bookie_settings(None, OPEN)
-    assert settings.warnings == (
-        "unauthenticated remote clients can use the admin service (bkctl.adminHost=0.0.0.0) and the HTTP"
-        " admin API (httpServerHost=0.0.0.0); set bkctl.refuseStrangers=true",
-    )
-
-
 async def test_remote_clients_are_rejected_if_no_authentication_is_configured(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -228,23 +217,9 @@ async def test_remote_clients_are_rejected_if_no_authentication_is_configured(
         assert await change(server, HTTP) == await change(server, ADMIN_GRPC) == "ro"  # from this machine
         monkeypatch.setattr(Address, "is_loopback", False)  # from another one
         for protocol in (HTTP, ADMIN_GRPC):
-            with pytest.raises(UnauthorizedAccessError, match=re.escape(WHO)):
+            with pytest.raises(UnauthorizedAccessError, match="this service has no tokens"):
                 await change(server, protocol)
         assert await http_get(way(server, HTTP), "/heartbeat") == "OK\n"
-
-
-@pytest.mark.parametrize(
-    "more",
-    [
-        {"bkctl.adminTokens": "/t"},
-        {"bkctl.rightsFile": "/r"},
-        {"bkctl.refuseStrangers": "true"},
-        {"bkctl.adminHost": "127.0.0.1", "httpServerHost": "localhost"},
-        {"bkctl.adminHost": "::1", "httpServerEnabled": "false"},
-    ],
-)
-def test_authenticated_or_local_services_cause_no_warning(more: dict[str, str]) -> None:
-    assert load_bookie_settings(None, OPEN | more).warnings == ()
 
 
 async def test_a_tokens_file_that_others_may_change_stops_the_start(tmp_path: Path) -> None:

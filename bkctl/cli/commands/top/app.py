@@ -122,7 +122,7 @@ def top(
     `a` lists the actions on a row, and `:` runs any command. A change shows its dry run first, and
     --read-only disables changes.
 
-    --web runs no command at all, because the page is unauthenticated. With --allow-remote, it shows no
+    --web prints a URL with a secret token, and runs no command at all. With --allow-remote, it shows no
     entries either. For a bookie without bkctl's admin service or an HTTP admin server, the view shows only
     its state, disk space and LACs.
     """
@@ -344,7 +344,7 @@ async def _view(wishes: _Wishes) -> "TopApp":
         start=wishes.screen,
         commands=None if _in_browser() else Subcommands(context),
         entry_logs=None if wishes.is_public and _in_browser() else _entry_logs(context.metadata_uri),
-        why_no_entries="with --allow-remote, entries are not shown, because the page is unauthenticated",
+        why_no_entries="with --allow-remote, entries are not shown, because the page is not encrypted",
         preferences=preferences,
         contexts=None if _in_browser() else ContextSwitch(context.name),
         ascii_only=ascii_only,
@@ -413,4 +413,4 @@ def _serve(host: str, port: int, *, allow_remote: bool, is_replay: bool) -> None
     os.environ.clear()  # textual-serve can only pass on the environment of this process
     os.environ.update(child.environment)
     server = ViewServer(child.arguments, address, port)
-    run(server.run(lambda url: note(f"serving {url}; Ctrl-C ends it")))
+    run(server.run(lambda url: note(f"serving {url}; Ctrl-C ends it", despite_quiet=True)))
