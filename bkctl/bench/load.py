@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Any
 from bkctl.bench.stopwatch import time_response
 from bkctl.errors import BadInputError
 from bkctl.operations.progress import ProgressCallback, report_step
+from bkctl.runtime.files import open_private
 from bkctl.runtime.histogram import Histogram
 from bkctl.runtime.timestamps import iso_time, now_ms
 from bkctl.types import LedgerMetadata
@@ -350,7 +351,8 @@ def write_hdr(path: Path, latencies: Histogram) -> None:
     lines.append(f"#[Mean    = {latencies.mean_ns / 1e6:12.3f}, Total count    = {latencies.count:12d}]\n")
     lines.append(f"#[Max     = {latencies.max_ns / 1e6:12.3f}, Unit           = milliseconds]\n")
     try:
-        path.write_text("".join(lines))
+        with open(path, "w", opener=open_private) as file:
+            file.writelines(lines)
     except OSError as error:
         raise BadInputError(f"cannot write {path}: {error.strerror}") from error
 

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from bkctl.formats.bounded_json import parse_json
-from bkctl.runtime.files import replace_file
+from bkctl.runtime.files import open_private, replace_file
 from bkctl.runtime.text import decode, format_bytes
 
 _BYTES_MAX = 1 << 20
@@ -43,16 +43,16 @@ def read_object(path: Path) -> dict[str, Any]:
     return document
 
 
-def write_object(path: Path, document: Mapping[str, Any], mode: int = 0o600, *, sync: bool = True) -> None:
+def write_object(path: Path, document: Mapping[str, Any], *, sync: bool = True) -> None:
     """Replace a file, or the target of a symbolic link. Raises OSError."""
-    replace_file(path.resolve(), json.dumps(document, indent=2) + "\n", mode, sync=sync)
+    replace_file(path.resolve(), json.dumps(document, indent=2) + "\n", sync=sync)
 
 
 @contextmanager
 def locked(path: Path) -> Iterator[None]:
     """Exclude other processes that edit this file, and create its directory. Raises OSError."""
-    path.parent.mkdir(parents=True, exist_ok=True)
-    with path.with_suffix(".lock").open("w") as lock:
+    path.parent.mkdir(0o700, parents=True, exist_ok=True)
+    with open(path.with_suffix(".lock"), "w", opener=open_private) as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         yield
 

@@ -106,7 +106,7 @@ def directory_of(uri: str) -> Path:
 
 
 def write_state(directory: Path, state: ClusterState) -> None:
-    replace_file(state_path(directory), json.dumps(asdict(state), indent=2) + "\n", 0o666, sync=False)
+    replace_file(state_path(directory), json.dumps(asdict(state), indent=2) + "\n", sync=False)
 
 
 def read_state(directory: Path) -> ClusterState:

@@ -31,7 +31,7 @@ def secure(directory: Path) -> None:
     from bkctl.config.file import set_values
     from bkctl.security.ca_directory import CaDirectory
 
-    directory.mkdir(parents=True, exist_ok=True)
+    directory.mkdir(0o700, parents=True, exist_ok=True)
     ca_directory = CaDirectory(directory / "certificates", datetime.now(UTC))
     ca_directory.ensure_certificate("bookie", ["localhost", "127.0.0.1"], "bookie")
     ca_directory.ensure_certificate("operator", role="operators")

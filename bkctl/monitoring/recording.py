@@ -20,6 +20,7 @@ from bkctl.errors import BadInputError, CorruptDataError
 from bkctl.formats.bounded_json import parse_json
 from bkctl.monitoring.serialization import from_document, to_document
 from bkctl.monitoring.snapshot import Snapshot
+from bkctl.runtime.files import open_private
 
 LINE_BYTES_MAX = 64 * 1024 * 1024
 SNAPSHOTS_MAX = 1_000_000
@@ -34,7 +35,7 @@ class Recorder:
     def __init__(self, path: Path) -> None:
         self.path = path
         try:
-            self._file = path.open("x", encoding="utf-8")
+            self._file = open(path, "x", encoding="utf-8", opener=open_private)  # noqa: SIM115  # until `close`
         except FileExistsError:
             raise BadInputError(f"{path} exists; specify a new file, or remove it") from None
         self._write(_HEADER)

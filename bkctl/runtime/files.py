@@ -1,8 +1,13 @@
-"""Replaces files atomically. The storage layer uses `Fs` instead, where the simulator injects faults."""
+"""Writes private files. The storage layer uses `Fs` instead, where the simulator injects faults."""
 
 import os
 from collections.abc import Callable
 from pathlib import Path
+
+
+def open_private(path: str | Path, flags: int) -> int:
+    """Call `os.open` so that only its owner can read a new file. This is an `opener` for `open`."""
+    return os.open(path, flags, 0o600)
 
 
 def replace_file(

@@ -10,9 +10,10 @@ from collections.abc import Iterable, Mapping, Sequence
 REDACTED = "(hidden)"
 
 _KNOWN_CHARS_MIN = 4  # shorter values would match unrelated text
+_SUSPECT_CHARS_MIN = 8
 _SECRET = re.compile(
     r"password|passwd|passphrase|secret|token|credential|(?:api|private|master)[-_.]?key|jaas"
-    r"|(?:^|[-_.])pass$|[-_.]pwd$",
+    r"|auth(?:entication)?[-_.]?param|(?:^|[-_.])pass$|[-_.]pwd$",
     re.IGNORECASE,
 )
 _NO_SECRET = re.compile(
@@ -20,9 +21,6 @@ _NO_SECRET = re.compile(
     re.IGNORECASE,
 )
 
-_LINE = re.compile(  # a configuration line, with continuation lines
-    r"(?m)^([ \t]*(?:export[ \t]+)?)([\w.-]+)([ \t]*[=:][ \t]*|[ \t]+)((?:.*\\\r?\n)*.*)$"
-)
 _PAIR = re.compile(
     r"""(["']?)([\w.-]+)(\1\s*[:=]\s*)("(?:[^"\\]|\\.)*"|'(?:[^'\\]|\\.)*'|[^\s,;&"'{}\[\]]+)"""
 )
@@ -47,13 +45,17 @@ def is_secret(name: str) -> bool:
     return _SECRET.search(name) is not None and _NO_SECRET.search(name) is None
 
 
-def secrets_in(settings: Mapping[str, Iterable[str]]) -> list[str]:
-    """Return the values of secret settings, longest first, so that they can be redacted anywhere."""
+def secrets_in(settings: Mapping[str, Iterable[str]], suspects: Iterable[str] = ()) -> list[str]:
+    """Return the values of secret settings, longest first, so that they can be redacted anywhere.
+
+    `suspects` are values that may be secrets. A number or a short word among them would match unrelated text.
+    """
     found = {value.strip() for name, values in settings.items() if is_secret(name) for value in values}
+    found |= {value for value in suspects if len(value) >= _SUSPECT_CHARS_MIN and not value.isdigit()}
     return sorted((value for value in found if len(value) >= _KNOWN_CHARS_MIN), key=len, reverse=True)
 
 
-def redact(text: str, known: Sequence[str] = (), *, is_configuration: bool = False) -> str:
+def redact(text: str, known: Sequence[str] = ()) -> str:
     """Replace the secrets in a text. `known` is the result of `secrets_in`."""
     end = _KEY_END.search(text)
     if end is not None and "-----BEGIN" not in text[: end.start()]:  # the text starts inside a key
@@ -62,10 +64,6 @@ def redact(text: str, known: Sequence[str] = (), *, is_configuration: bool = Fal
         text = text.replace(secret, REDACTED)
     for pattern, instead in _ALWAYS:
         text = pattern.sub(instead, text)
-    if is_configuration:
-        text = _LINE.sub(
-            lambda m: f"{m[1]}{m[2]}{m[3]}{REDACTED}" if m[4] and is_secret(m[2]) else m[0], text
-        )
     text = _KEY_AND_VALUE.sub(lambda m: f'{m[1]}"{REDACTED}"' if is_secret(m[2]) else m[0], text)
     text = _FLAG.sub(lambda m: f"{m[1]}{m[2]}{REDACTED}" if is_secret(m[1].lstrip("-")) else m[0], text)
     return _PAIR.sub(_without_value, text)

@@ -13,6 +13,7 @@ import errno
 import fcntl
 import logging
 import os
+import shutil
 import threading
 import time
 from collections.abc import Container, Iterator, Sequence
@@ -22,6 +23,7 @@ from pathlib import Path
 from typing import Protocol
 
 from bkctl.native import extension
+from bkctl.storage import modes
 from bkctl.storage.pinned import PinnedDirectories
 
 log = logging.getLogger(__name__)
@@ -62,7 +64,7 @@ class Fs(Protocol):
         """Yield the path by which a call outside this interface must access a file, within the block."""
 
     def open(self, path: Path, flags: int) -> int:
-        """Open a file with `os.open` flags, and return its descriptor. New files get mode 0o644."""
+        """Open a file with `os.open` flags, and return its descriptor. New files are private; see `modes`."""
 
     def close(self, fd: int) -> None: ...
 
@@ -170,7 +172,7 @@ class OsFs:
 
     def _open_located(self, path: Path, flags: int) -> int:
         with self.locate(path) as located:
-            return os.open(located, flags, 0o644)
+            return modes.open_descriptor(located, flags)
 
     def close(self, fd: int) -> None:
         os.close(fd)
@@ -293,7 +295,7 @@ class OsFs:
 
     def mkdir(self, path: Path) -> None:
         with self.locate(path) as located:
-            os.makedirs(located, exist_ok=True)
+            modes.create_directories(located)
 
     def rename(self, old: Path, new: Path) -> None:
         with self.locate(old) as source, self.locate(new) as target:
@@ -472,6 +474,12 @@ def write_atomically(fs: Fs, path: Path, data: Buffer) -> None:
     write_file(fs, temporary, data, sync=True)
     fs.rename(temporary, path)
     fs.fsync_dir(path.parent)
+
+
+def copy_file(source: Path, target: Path) -> None:
+    """Copy a file's content to a private file, without a sync."""
+    with open(source, "rb") as old, open(target, "wb", opener=modes.open_descriptor) as new:
+        shutil.copyfileobj(old, new)
 
 
 def sync_file(path: Path, fs: Fs) -> None:

@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any
 
 from bkctl.errors import BadInputError
+from bkctl.runtime.files import open_private
 
 ENDINGS = (".json", ".csv")
 
@@ -55,7 +56,7 @@ def resolve_path(path: Path) -> Path:
 def write_new(path: Path, text: str) -> None:
     """Write a new file, and delete it if the write fails. Raises BadInputError if it exists, or OSError."""
     try:
-        file = path.open("x", encoding="utf-8")
+        file = open(path, "x", encoding="utf-8", opener=open_private)  # noqa: SIM115  # closed below
     except FileExistsError:
         raise BadInputError(f"{path} exists; specify another file") from None
     try:

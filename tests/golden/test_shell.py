@@ -111,8 +111,9 @@ def uri(tmp_path_factory: pytest.TempPathFactory) -> str:
 
 
 def logged(name: str) -> list[str]:
-    """Return the lines of a recorded run, without the command, log prefixes and exit code."""
-    lines = fixture_path("shell", "with-attributes", name).read_text().splitlines()
+    """Return the lines of a recorded run, without the command, log prefixes, passwords and exit code."""
+    text = fixture_path("shell", "with-attributes", name).read_text()
+    lines = re.sub(r"password=base64:[^,]+", "password=OMITTED", text).splitlines()
     return [re.sub(r"^[0-9:,]{12} INFO  ", "", line) for line in lines[1:-1]]
 
 

@@ -27,6 +27,7 @@ from bkctl.formats.bounded_json import parse_json
 from bkctl.formats.service_info import HTTP, BookieServiceInfo
 from bkctl.runtime import connection_errors, resolver, running_time
 from bkctl.runtime.addresses import authority
+from bkctl.runtime.redaction import REDACTED, is_secret, redact
 from bkctl.security.certificate import describe_tls_error, is_hostname_mismatch
 from bkctl.types import Address, BookieId
 
@@ -114,14 +115,15 @@ class HttpAdminClient:
         return state
 
     async def settings(self) -> dict[str, str]:
-        """Return the bookie's configured settings in the notation of bk_server.conf."""
+        """Return the bookie's configured settings in the notation of bk_server.conf, without secrets."""
         configured = await self._request_json("GET", "/api/v1/config/server_config")
         if not isinstance(configured, dict):
             raise CorruptDataError(f"{self._root}: server_config is not an object")
-        return {
+        texts = {
             key: ",".join(map(str, value)) if isinstance(value, list) else str(value)
             for key, value in configured.items()
         }
+        return {key: REDACTED if text and is_secret(key) else redact(text) for key, text in texts.items()}
 
     async def set_read_only(self, read_only: bool) -> bool:
         response = await self._request_json("PUT", "/api/v1/bookie/state/readonly", {"readOnly": read_only})

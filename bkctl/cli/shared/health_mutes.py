@@ -67,7 +67,7 @@ def change_mutes(uri: str, instance_id: str, changes: Mutes, now_ms: int) -> Non
             for address in (uri, *addresses):
                 everywhere[address] = {**active, _OWNER + instance_id: 0} if active else {}
         document["mutes"] = {each: mutes for each, mutes in everywhere.items() if mutes}
-        write_object(path, document, 0o666, sync=False)
+        write_object(path, document, sync=False)
 
 
 def _parsed(text: str, now_ms: int) -> tuple[str, int | None]:

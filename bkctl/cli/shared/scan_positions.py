@@ -37,8 +37,8 @@ def save_position(cluster: str, position: "ScanPosition") -> None:
         return
     path = _path()
     with suppress(OSError):
-        path.parent.mkdir(parents=True, exist_ok=True)
-        replace_file(path, json.dumps(positions), 0o666, sync=False)
+        path.parent.mkdir(0o700, parents=True, exist_ok=True)
+        replace_file(path, json.dumps(positions), sync=False)
 
 
 def _path() -> Path:

@@ -71,14 +71,23 @@ class SessionLease:
     succeeds, and once with LOST.
     """
 
-    def __init__(self, path: Path, timeout_ms: int, on_state: Callable[[SessionState], None]) -> None:
+    def __init__(
+        self,
+        path: Path,
+        timeout_ms: int,
+        on_state: Callable[[SessionState], None],
+        *,
+        is_shared: bool = False,
+    ) -> None:
         self._path = path
         self._timeout_ns = timeout_ms * 1_000_000
         self._on_state = on_state
         self._stopped = threading.Event()
-        path.parent.mkdir(exist_ok=True)
+        path.parent.mkdir(0o777 if is_shared else 0o700, exist_ok=True)
         self._deadline_ns = time.monotonic_ns() + self._timeout_ns
-        self._fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o644)
+        self._fd = os.open(
+            path, os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o644 if is_shared else 0o600
+        )
         try:
             fcntl.flock(self._fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
             os.pwrite(self._fd, _DEADLINE.pack(self._deadline_ns) + clock_name(), 0)
@@ -138,7 +147,8 @@ def begin_session(
     """Record a new session and return its lease. Raises MetadataUnreachableError if it cannot be written."""
     path = _lock_path(database, session_id)
     try:
-        lease = SessionLease(path, timeout_ms, on_state)
+        is_shared = bool(database.path.stat().st_mode & 0o077)  # its other users must read the lease
+        lease = SessionLease(path, timeout_ms, on_state, is_shared=is_shared)
     except OSError as exc:
         raise MetadataUnreachableError(f"{path}: cannot start a metadata session: {exc.strerror}") from exc
     try:

@@ -13,7 +13,6 @@ fails to find ledgers.
 """
 
 import os
-import shutil
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from itertools import islice
@@ -28,7 +27,7 @@ from bkctl.offline.cookies import VERSION_NAME, read_version
 from bkctl.offline.directories import CURRENT, BookieDirectories
 from bkctl.offline.indexes import find_indexes
 from bkctl.runtime.paths import is_directory, path_exists
-from bkctl.storage.fs import OsFs, write_atomically
+from bkctl.storage.fs import OsFs, copy_file, write_atomically
 from bkctl.storage.journal.files import read_last_marks, replay
 
 _SHOWN = 3
@@ -118,7 +117,7 @@ def apply(expansion: Expansion, settings: BookieSettings, stamp: str) -> list[Pa
         version = current / VERSION_NAME
         if path_exists(version):
             backup = current / f"{VERSION_NAME}.BACKUP-{stamp}"
-            shutil.copyfile(version, backup)
+            copy_file(version, backup)
             backups.append(backup)
         write_atomically(fs, version, data)
     return backups

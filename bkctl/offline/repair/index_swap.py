@@ -23,6 +23,7 @@ from pathlib import Path
 
 from bkctl.errors import RefusedError
 from bkctl.runtime.paths import is_directory
+from bkctl.storage import modes
 from bkctl.storage.fs import Fs, sync_file
 
 _BACKUP_SUFFIXES = {"ledgers": "PREV", "locations": "BACKUP"}  # upstream's names
@@ -69,7 +70,7 @@ class IndexSwap:
 
     def __enter__(self) -> "IndexSwap":
         """Create the temporary directory. Raises OSError if it already exists."""
-        os.mkdir(self.path)
+        os.mkdir(self.path, modes.directory_mode(self.path))
         return self
 
     def __exit__(self, *_: object) -> None:

@@ -8,6 +8,7 @@ from bkctl.formats.small_files import LOST_AND_FOUND
 from bkctl.offline.cookies import VERSION_NAME
 from bkctl.offline.directories import CURRENT, BookieDirectories
 from bkctl.runtime.paths import path_exists
+from bkctl.storage import modes
 from bkctl.storage.fs import OsFs
 from bkctl.storage.unchecked import mark_unchecked
 
@@ -22,7 +23,7 @@ def create_missing_currents(directories: BookieDirectories) -> BookieDirectories
             and {*os.listdir(path)} <= {LOST_AND_FOUND}
         ):
             indexes[number] = path / CURRENT
-            indexes[number].mkdir(0o700)
+            modes.create_directories(indexes[number])
     return replace(directories, indexes=tuple(indexes))
 
 

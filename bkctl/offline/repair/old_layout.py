@@ -24,7 +24,8 @@ from bkctl.offline.cookies import VERSION_NAME
 from bkctl.offline.directories import CURRENT
 from bkctl.runtime.advice import Command
 from bkctl.runtime.paths import is_directory, is_regular_file, path_exists
-from bkctl.storage.fs import Fs, sync_file, write_file
+from bkctl.storage import modes
+from bkctl.storage.fs import Fs, copy_file, sync_file, write_file
 
 _NEVER_CHANGED = (".txn", ".log")
 _FILE = re.compile(r"[0-9a-f]+\.(txn|log|idx)|lastId|lastMark.*")
@@ -63,14 +64,14 @@ def upgrade(directory: Path, cookie: bytes, stamp: str, fs: Fs) -> int:
     fs.mkdir(directory)
     _delete(directory, _NEW, fs)  # left by an interrupted upgrade
     new = directory / f"{_NEW}{stamp}"
-    new.mkdir(0o700)  # it holds entries and master keys
+    new.mkdir(modes.directory_mode(new))
     files = old_files(directory)
     for path in files:
         fs.mkdir((new / path).parent)
         if path.suffix in _NEVER_CHANGED:
             fs.link(directory / path, new / path)
         else:
-            shutil.copyfile(directory / path, new / path)
+            copy_file(directory / path, new / path)
             sync_file(new / path, fs)
     write_file(fs, new / VERSION_NAME, cookie, sync=True)
     for parent in [path for path in new.rglob("*") if is_directory(path)]:

@@ -24,6 +24,7 @@ from pathlib import Path
 
 from bkctl.offline.cookies import VERSION_NAME
 from bkctl.runtime.paths import is_directory, path_exists
+from bkctl.storage import modes
 from bkctl.storage.fs import Fs, read_file, sync_file, write_file
 from bkctl.storage.storage_class import CHANGING_NAME
 
@@ -45,7 +46,8 @@ class StagedChange:
     def __enter__(self) -> "StagedChange":
         """Create the staging directories. Raises OSError."""
         for current in self._retiring:
-            os.mkdir(self.staging_directory(current))
+            staging = self.staging_directory(current)
+            os.mkdir(staging, modes.directory_mode(staging))
             self._opened[current] = os.open(current, os.O_RDONLY)
         return self
 

@@ -15,6 +15,7 @@ from pathlib import Path
 
 from bkctl.errors import BookieStartError
 from bkctl.runtime.advice import Command
+from bkctl.storage import modes
 from bkctl.storage.pinned import Locate
 
 _NAME = "bkctl-synced"  # RocksDB ignores files that it does not know
@@ -24,7 +25,7 @@ _DIGITS = 20  # of a 64-bit number
 def record_synced(index: Path, sequence: int) -> None:
     """Record that all changes up to `sequence` are durable. If the write fails, the old number remains."""
     with suppress(OSError):
-        fd = os.open(index / _NAME, os.O_WRONLY | os.O_CREAT, 0o644)
+        fd = modes.open_descriptor(index / _NAME, os.O_WRONLY | os.O_CREAT)
         try:
             os.pwrite(fd, b"%0*d\n" % (_DIGITS, sequence), 0)
         finally:

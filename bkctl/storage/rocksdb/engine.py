@@ -41,6 +41,7 @@ from rocksdict import (
     WriteBatch,
 )
 
+from bkctl.storage import modes
 from bkctl.storage.rocksdb import MEMTABLE_BYTES_MAX, MEMTABLES_MAX
 
 Mode = Literal["read", "write", "write if there is space"]
@@ -100,6 +101,9 @@ class Engine:
         self.sequence = self._handle.latest_sequence_number()
 
     def _open(self, *, read_only: bool) -> None:
+        if not read_only:
+            with suppress(OSError):  # it exists, or RocksDB reports the reason
+                os.mkdir(self._path, modes.directory_mode(self._path))
         access = AccessType.read_only(False) if read_only else AccessType.read_write()
         handle = Rdict(self._path, self._options, {"default": self._options}, access)
         # A compaction relies on its unsynced writes even if a flush has failed since.
@@ -131,6 +135,11 @@ class Engine:
 
     def close(self) -> None:
         self._handle.close()
+        if not self._read_only:  # only an index process can leave this to its umask
+            with suppress(OSError):
+                allowed = modes.directory_mode(self._path)
+                for each in (self._path, *os.scandir(self._path)):
+                    modes.restrict(each, allowed)
 
     # Reads
 

@@ -14,6 +14,7 @@ import sys
 import threading
 from typing import Any
 
+from bkctl.storage import modes
 from bkctl.storage.rocksdb.descriptors import Channel, path_of_descriptor, receive_descriptor
 from bkctl.storage.rocksdb.engine import Engine
 from bkctl.storage.rocksdb.messages import receive, send
@@ -40,6 +41,7 @@ class _Databases:
 
     def __init__(self, channel: Channel) -> None:
         self._channel = channel
+        self._umask = os.umask(0o077)
         self._engines: dict[int, Engine] = {}
         self._descriptors: dict[tuple[int, int], int] = {}  # by device and inode
         self._configured: dict[str, str] = {}  # the bookie's path for each path that RocksDB knows
@@ -48,7 +50,9 @@ class _Databases:
         engines = self._engines
         try:
             if method == "open":
-                engines[number] = Engine(self._locate(arguments[0]), *arguments[1:])
+                path = self._locate(arguments[0])
+                os.umask(self._umask | 0o777 & ~modes.directory_mode(path))  # RocksDB has no option for this
+                engines[number] = Engine(path, *arguments[1:])
                 return None, None, engines[number].sequence
             engine = engines.pop(number, None) if method == "close" else engines.get(number)
             if engine is None:

@@ -17,7 +17,6 @@ from tests.unit.cli.conftest import Bkctl
     "text",
     [
         "passwd=tr0ub4dor and more",
-        "httpServerKeyStorePassword : first\\\n   tr0ub4dor\n",
         'sasl.jaas.config=Login required username="a" password="tr0ub4dor";',
         "2026-01-31 INFO connected, password=tr0ub4dor, user=a",
         '{"token": "tr0ub4dor", "n": 1}',
@@ -30,7 +29,7 @@ from tests.unit.cli.conftest import Bkctl
     ],
 )
 def test_a_secret_is_hidden_however_it_is_written(text: str) -> None:
-    assert "tr0ub4dor" not in redact(text, is_configuration=True)
+    assert "tr0ub4dor" not in redact(text)
 
 
 @pytest.mark.parametrize(
@@ -46,7 +45,7 @@ def test_a_secret_is_hidden_however_it_is_written(text: str) -> None:
     ],
 )
 def test_values_that_are_not_secret_stay(text: str) -> None:
-    assert redact(text, is_configuration=True) == text
+    assert redact(text) == text
 
 
 def test_a_document_stays_one() -> None:
@@ -74,6 +73,8 @@ def test_the_bundle_has_what_helps_and_no_planted_secret(
     monkeypatch.setenv("CI_TOKEN", "tr0ub4dor-1")
     monkeypatch.setenv("SAID_ELSEWHERE", "tr0ub4dor-3")
     more = "passwd=tr0ub4dor-2\nhttpServerKeyStorePassword=${env:SAID_ELSEWHERE}\n"
+    more += "#pluginLogin=tr0ub4dor-4\npluginLogin=user:tr0ub4dor-5\npin=4711\npin=0815\n"
+    more += "httpServerTrustStorePassword : first\\\n   tr0ub4dor-6\nbookiePort=3182\n"
     (tmp_path / "more.conf").write_bytes(codecs.BOM_UTF16_LE + more.encode("utf-16-le"))
     conf, log, to = tmp_path / "bk_server.conf", tmp_path / "bookie.log", tmp_path / "bundle.tar.gz"
     for name in ("journal", "ledgers"):
@@ -83,7 +84,11 @@ def test_the_bundle_has_what_helps_and_no_planted_secret(
         f"journalDirectories={tmp_path}/journal\nledgerDirectories={tmp_path}/ledgers\n"
     )
     monkeypatch.setattr(bundle, "_FILE_BYTES_MAX", 5_000)
-    told = "beginning\n" + "x" * 6_000 + "\nsent tr0ub4dor-1, tr0ub4dor-2 and tr0ub4dor-3\nthe end\n"
+    told = (
+        "beginning\n"
+        + "x" * 6_000
+        + "\nsent tr0ub4dor-1, tr0ub4dor-2, user:tr0ub4dor-5 and tr0ub4dor-3\nthe end\n"
+    )
     log.write_bytes(told.encode("utf-16"))
 
     result = bkctl("debug", "bundle", "-c", str(conf), "--log", str(log), "--to", str(to), "-o", "json")
@@ -100,7 +105,11 @@ def test_the_bundle_has_what_helps_and_no_planted_secret(
         "configuration/0-bk_server.conf",
         "configuration/1-more.conf",
     ]
-    assert files["logs/bookie.log"].endswith("sent (hidden), (hidden) and (hidden)\nthe end\n")
+    assert files["logs/bookie.log"].endswith("sent (hidden), (hidden), (hidden) and (hidden)\nthe end\n")
+    assert files["configuration/1-more.conf"].splitlines()[2:] == [
+        *("", "pluginLogin=(hidden)", "pin=(hidden)", "pin=(hidden)"),
+        *("httpServerTrustStorePassword=(hidden)", "", "bookiePort=3182"),
+    ]
     assert "beginning" not in files["logs/bookie.log"]
     assert "tr0ub4dor" not in "".join(files.values())
     assert json.loads(files["cluster-info.json"])["items"][0]["metadata_uri"] == uri

@@ -35,6 +35,7 @@ from bkctl.localcluster.state import (
     write_state,
 )
 from bkctl.runtime.advice import Command
+from bkctl.runtime.files import open_private
 from bkctl.security.child_process import child_bkctl
 
 COLUMNS = [
@@ -142,7 +143,7 @@ def start_detached(
     command += ["--temporary"] if state.temporary else []
     command += [] if autorecovery else ["--no-autorecovery"]
     child = child_bkctl(command, None)
-    with (directory / "cluster.log").open("w+b") as log:
+    with open(directory / "cluster.log", "w+b", opener=open_private) as log:
         process = subprocess.Popen(
             child.arguments,
             env=child.environment,

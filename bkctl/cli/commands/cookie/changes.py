@@ -21,6 +21,7 @@ from bkctl.errors import BadInputError, ConflictError, CorruptDataError
 from bkctl.operations.bookies.cookies import create_cookie, delete_cookie, update_cookie
 from bkctl.runtime import text as user_text
 from bkctl.runtime.advice import Command
+from bkctl.runtime.files import open_private
 from bkctl.types import BookieId
 
 if TYPE_CHECKING:
@@ -123,7 +124,7 @@ def write(cookie: "Cookie", to: Path | None, *, replace: bool = False) -> None:
         sys.stdout.buffer.write(data)
         return
     try:
-        with to.open("wb" if replace else "xb") as file:
+        with open(to, "wb" if replace else "xb", opener=open_private) as file:
             file.write(data)
     except FileExistsError as error:
         raise ConflictError(f"{to} exists; choose another name") from error

@@ -33,10 +33,11 @@ from bkctl.cli.traits import Traits
 from bkctl.config.contexts import Selection
 from bkctl.errors import BadInputError, BkctlError, ConflictError, NotFoundError
 from bkctl.filters.quantities import parse_since
+from bkctl.formats import properties
 from bkctl.runtime import text as user_text
 from bkctl.runtime.advice import Command
 from bkctl.runtime.paths import is_directory, is_regular_file, path_exists
-from bkctl.runtime.redaction import redact, secrets_in
+from bkctl.runtime.redaction import REDACTED, is_secret, redact, secrets_in
 from bkctl.runtime.text import count_of, format_bytes
 from bkctl.runtime.timestamps import now_ms
 from bkctl.security.child_process import child_bkctl
@@ -93,9 +94,9 @@ class _Bundle:
     missing: dict[str, str] = field(default_factory=dict)
     _bytes: int = 0
 
-    def add(self, name: str, text: str, *, is_configuration: bool = False, end: bool = False) -> None:
+    def add(self, name: str, text: str, *, end: bool = False) -> None:
         """Add a redacted file. If it is too long, keep its beginning, or with `end` its end."""
-        data = redact(text, self.secrets, is_configuration=is_configuration).encode("utf-8", "replace")
+        data = redact(text, self.secrets).encode("utf-8", "replace")
         if len(data) > _FILE_BYTES_MAX:
             data = data[-_FILE_BYTES_MAX:] if end else data[:_FILE_BYTES_MAX]
             self.missing[f"a part of {name}"] = f"it is longer than {format_bytes(_FILE_BYTES_MAX)}"
@@ -132,9 +133,9 @@ def bundle(
     `bkctl debug bundle --log /var/log/bookie.log --to /tmp/bundle.tar.gz`
 
     The archive contains versions, the cluster's state and the bookies' metrics. With -c, it also contains the
-    local bookie's configuration and the output of `bkctl doctor`. It contains no entries, and passwords,
-    tokens and keys are redacted. Review it before you share it, because it names hosts, directories and
-    ledgers.
+    local bookie's configuration and the output of `bkctl doctor`. It contains no entries. Passwords,
+    tokens, keys and the values of unknown settings are redacted. Review it before you share it, because it
+    names hosts, directories and ledgers.
 
     The command does not change the cluster. `bundle.json` lists the data that could not be collected.
     """
@@ -150,7 +151,7 @@ def bundle(
         if not (is_regular_file(path) and os.access(path, os.R_OK)):
             raise BadInputError(f"the log {path} cannot be read; correct --log")
     found = _configuration(conf)
-    made = _Bundle(secrets_in(_said(found)))
+    made = _Bundle(_secrets(found))
     uri = _cluster(made)
     with progress("collecting", None) as update:
         _add_versions(made)
@@ -183,15 +184,27 @@ def _configuration(conf: Path | None) -> "ConfigValues | None":
     return config_file.read(conf)
 
 
-def _said(found: "ConfigValues | None") -> dict[str, list[str]]:
-    """Return the values of the configuration and the environment by name."""
+def _is_known(key: str) -> bool:
+    """Return whether bkctl knows what a key holds. Any other key, such as a plugin's, may hold a secret."""
+    from bkctl.config.bookie import SETTINGS
+    from bkctl.config.file import ALIASES
+    from bkctl.config.upstream_keys import KNOWN
+
+    return key in SETTINGS or key in ALIASES or key in KNOWN or key.lower() in properties.INCLUDES
+
+
+def _secrets(found: "ConfigValues | None") -> list[str]:
+    """Return the values of the configuration and the environment to hide wherever they occur."""
     said: dict[str, list[str]] = {}
+    suspects: list[str] = []
     if found is not None:
         for key, values in found.assignments.items():
             said[key] = [value for value, _ in values]
             with contextlib.suppress(BadInputError):  # an unresolved reference
                 said[key] += [found.resolved(*each) for each in values]
-    return said | {name: [value] for name, value in os.environ.items()}
+            if not _is_known(key) and not found.refers_to(key):  # the referring key decides otherwise
+                suspects += said[key]
+    return secrets_in(said | {name: [value] for name, value in os.environ.items()}, suspects)
 
 
 def _cluster(made: _Bundle) -> str:
@@ -223,8 +236,18 @@ def _add_files(found: "ConfigValues", made: _Bundle) -> None:
     """Add the configuration file and the files that it includes."""
     places = {where.rpartition(":")[0] for values in found.assignments.values() for _, where in values}
     for number, place in enumerate(sorted(places)):
-        text = user_text.decode(Path(place).read_bytes())
-        made.add(f"configuration/{number}-{Path(place).name}", text, is_configuration=True)
+        text = _without_secrets(user_text.decode(Path(place).read_bytes()))
+        made.add(f"configuration/{number}-{Path(place).name}", text)
+
+
+def _without_secrets(configuration: str) -> str:
+    """Return the keys on their lines. Comments are left out, because they often hold a disabled secret."""
+    lines: list[str] = []
+    for key, value, number in properties.parse(configuration):
+        is_hidden = value and (is_secret(key) or not _is_known(key))
+        lines += [""] * (number - 1 - len(lines))
+        lines.append(user_text.one_line(f"{key}={REDACTED if is_hidden else value}"))
+    return "".join(f"{line}\n" for line in lines)
 
 
 def _commands(uri: str, conf: Path | None) -> list[tuple[str, list[str]]]:

@@ -10,6 +10,7 @@ from pathlib import Path
 
 from bkctl.errors import BadInputError, ConflictError, RefusedError
 from bkctl.operations.ledgers.framing import Framing, frame_entries
+from bkctl.runtime.files import open_private
 from bkctl.runtime.paths import is_directory
 
 Groups = Iterable[tuple[list[int], list[bytes]]]  # (entry ids, payloads)
@@ -43,7 +44,7 @@ def write_stream(to: Path | None, groups: Groups, framing: Framing) -> int:
         sys.stdout.flush()
         return _write_framed(sys.stdout.buffer.write, groups, framing)
     try:
-        descriptor = os.open(to, _NEW_FILE, 0o644)
+        descriptor = open_private(to, _NEW_FILE)
     except FileExistsError:
         raise ConflictError(f"{to} exists; nothing is overwritten, so choose another file") from None
     try:
@@ -62,7 +63,7 @@ def write_files(to: Path, ledger_id: int, groups: Groups) -> int:
             for entry_id, payload in zip(entry_ids, payloads, strict=True):
                 path = to / f"{ledger_id}-{entry_id:019}.entry"
                 try:
-                    descriptor = os.open(path, _NEW_FILE, 0o644)
+                    descriptor = open_private(path, _NEW_FILE)
                 except FileExistsError:
                     raise ConflictError(f"{path} exists; nothing is overwritten") from None
                 made.append(path)

@@ -28,6 +28,7 @@ from bkctl.cli.standard_input import is_script_on_stdin
 from bkctl.client.factory import configure_process
 from bkctl.errors import BadInputError, BkctlError
 from bkctl.formats.shell_words import LAST, Token
+from bkctl.runtime.files import open_private
 from bkctl.runtime.text import one_line
 from bkctl.security.child_process import child_bkctl
 
@@ -217,7 +218,7 @@ def _redirect(session: Session, run: _Run) -> None:
             raise BadInputError(f"{LAST} is '{session.last.id}', which would name another directory")
         number, flags = _OPEN_FLAGS[operator]
         path = _expanded(session, target)
-        run.descriptors[number] = os.open(path, flags, 0o666)
+        run.descriptors[number] = open_private(path, flags)
         run.files.callback(os.close, run.descriptors[number])
         if os.path.isdir(path):  # only writing to one fails by itself
             raise BadInputError(f"{path} is a directory")

@@ -44,12 +44,12 @@ def print_log_line(line: str, level: str = "INFO") -> None:
 
 
 def metadata_text(metadata: LedgerMetadata) -> str:
-    """Format metadata like upstream, including the password. Custom metadata is sorted by key."""
+    """Format metadata like upstream, but without a password. Custom metadata is sorted by key."""
     end = f"length={metadata.length}, lastEntryId={metadata.last_entry_id}, " if metadata.closed else ""
     access = ""
     if metadata.password is not None:
         digest = metadata.digest_type.name if metadata.digest_type is not None else "null"
-        access = f"digestType={digest}, password={_base64(metadata.password)}, "
+        access = f"digestType={digest}, password={'OMITTED' if metadata.password else _base64(b'')}, "
     ensembles = ", ".join([f"{s.first_entry_id}=[{', '.join(s.ensemble)}]" for s in metadata.segments])
     custom = ", ".join([f"{key}={_base64(value)}" for key, value in sorted(metadata.custom_metadata.items())])
     return (
