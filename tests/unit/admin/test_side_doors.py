@@ -170,7 +170,7 @@ async def test_required_certificates_imply_required_tls(
 ) -> None:
     keys = authority().write_pem(tmp_path / "keys") | CERTIFICATES | keys
     async with running_bookie(tmp_path, **keys) as server:
-        plaintext = await Wire.open(server)
+        plaintext = await Wire.to(server)
         assert (await plaintext.ask_v3(pb.GET_BOOKIE_INFO, requested=3)).status == status
     advice = [each.detail for each in check_rejected_clients(load_bookie_settings(None, keys))]
     assert ["bkctl.tlsRequired=false" in each for each in advice] == [True] * (status == pb.EUA)

@@ -78,6 +78,12 @@ async def test_settings_are_reported_as_a_file_has_them() -> None:
         }
 
 
+async def test_the_passwords_of_an_apache_bookie_are_hidden() -> None:
+    said = b'{"httpServerKeyStorePassword": "s3cret", "bookkeeperClientAuthenticationParameters": "a:s3cret"}'
+    async with answering(told("200 OK", said)) as java:
+        assert set((await java.settings()).values()) == {"(hidden)"}
+
+
 def test_an_endpoint_that_listens_everywhere_is_at_the_bookies_host() -> None:
     rpc = Endpoint("bookie", "10.0.0.7", 3181, BOOKIE_RPC)
     everywhere = BookieServiceInfo((rpc, Endpoint("httpserver", "0.0.0.0", 8080, HTTP)))
