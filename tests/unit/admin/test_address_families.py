@@ -17,6 +17,7 @@ from bkctl.admin.http import client as http_client
 from bkctl.admin.rpc.client import AdminClient
 from bkctl.autorecovery.http import AutorecoveryHttpService
 from bkctl.cli.commands import exporter, generate
+from bkctl.errors import UnauthorizedAccessError
 from bkctl.metadata.drivers.memory import MemoryStore
 from bkctl.runtime.addresses import WILDCARD_HOSTS
 from bkctl.runtime.tasks import cancel
@@ -110,9 +111,11 @@ async def assert_responds(listener, address):
     elif listener is grpc:
         async with AdminClient(address, timeout_s=60) as client:
             assert (await client.describe()).bookie_id == "bookie-1"
+    elif listener is top:
+        with pytest.raises(UnauthorizedAccessError, match="the token is missing"):
+            await http_client.http_get(AdminEndpoint(address), "/")
     else:
-        status, _ = await http_client._request(AdminEndpoint(address), "GET", "/metrics")
-        assert status == (403 if listener is top else 200)
+        assert (await http_client._request(AdminEndpoint(address), "GET", "/metrics"))[0] == 200
 
 
 def remove_ipv6(monkeypatch):

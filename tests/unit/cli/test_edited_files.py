@@ -96,4 +96,4 @@ def test_a_client_file_keeps_its_link_and_encoding(bkctl, uri, tmp_path):
 def test_a_secure_local_cluster_keeps_added_settings(tmp_path):
     target = linked(tmp_path / "bookie.conf", tmp_path / "target", b"gcWaitTime=1000\n")
     tls.secure(tmp_path)
-    assert {"gcWaitTime=1000", "bkctl.tlsRequired=true"} <= set(target.read_text().splitlines())
+    assert {"gcWaitTime=1000", "tlsClientAuthentication=true"} <= set(target.read_text().splitlines())

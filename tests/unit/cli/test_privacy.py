@@ -47,11 +47,12 @@ def test_a_bookie_and_its_tools_write_private_files_into_prepared_directories(
         cluster.run("ledger", "write", stdin=b"private payload\n")
         assert exposed(home, forbidden) <= prepared
         cluster.stop()
-        assert bkctl("bookie", "expand", *bookie.arguments, "-l", str(added), "--yes").code == 0
         for command in ("index rebuild locations", "index convert --to sorted"):
-            result = bkctl(*command.split(), "-l", str(ledgers), "-l", str(added), "--yes")
+            result = bkctl(*command.split(), "-l", str(ledgers), "--yes")
             assert result.code == 0, result.err
             assert exposed(home, forbidden) <= prepared, command
+        assert bkctl("bookie", "expand", *bookie.arguments, "-l", str(added), "--yes").code == 0
+    assert exposed(home, forbidden) <= prepared
     if mode & stat.S_ISGID:
         assert exposed(home, stat.S_IRGRP) == {*home.rglob("*")}
 
@@ -92,7 +93,7 @@ def test_the_output_of_commands_is_private_and_has_no_password(
         shown.append(run("undo list -o json"))
         assert not exposed(out, 0o077) - {each for each in out.rglob("*") if each.is_dir()}
         cluster.stop()
-    run(f"entrylog extract -l {cluster[0].directory}/ledgers --ledger 0 --whole --to {out}/entries")
+    run(f"entrylog extract 0 -l {cluster[0].directory}/ledgers --ledger 0 --whole --to {out}/entries")
     assert not (out / "entries").stat().st_mode & 0o077
     for spelling in (PASSWORD.decode(), base64.b64encode(PASSWORD).decode(), PASSWORD.hex()):
         assert not [text for text in shown if spelling in text]
