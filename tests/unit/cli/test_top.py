@@ -37,6 +37,7 @@ COUNTS = {
     "ledgers": 0,
     "open": 0,
     "in_recovery": 0,
+    "stay_in_recovery": 0,
     "closed": 0,
     "damaged": 0,
     "closed_bytes": 0,
