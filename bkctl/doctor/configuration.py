@@ -7,6 +7,7 @@ from bkctl.admin.component import http_bind_address
 from bkctl.client.config_check import own_client_warning, warnings_of, with_usable_client_key
 from bkctl.client.transport.handshake import credentials_of
 from bkctl.config.bookie import BookieSettings
+from bkctl.config.default_directories import DEFAULT_LIMIT, missing_directory_keys
 from bkctl.config.fields import is_auto, nominal
 from bkctl.config.temporary import TEMPORARY_RISK, temporary_directories
 from bkctl.doctor.check import Check, CheckArea, CheckState
@@ -272,14 +273,15 @@ def _thresholds(settings: BookieSettings) -> list[Check]:
 
 
 def _temporary_directories(settings: BookieSettings) -> list[Check]:
-    return [
-        Check(
-            CheckArea.CONF,
-            "place",
-            CheckState.WARNING,
-            key,
-            f"{path} {TEMPORARY_RISK}",
-            f"set {key} to a permanent directory",
-        )
-        for key, path in temporary_directories(settings).items()
-    ]
+    missing, found = missing_directory_keys(settings), []
+    for key, path in temporary_directories(settings).items():
+        if key in missing:
+            name, state, detail = (
+                "directories",
+                CheckState.PROBLEM,
+                f"the key is not set, and {DEFAULT_LIMIT}",
+            )
+        else:
+            name, state, detail = "place", CheckState.WARNING, f"{path} {TEMPORARY_RISK}"
+        found.append(Check(CheckArea.CONF, name, state, key, detail, f"set {key} to a permanent directory"))
+    return found

@@ -17,15 +17,15 @@ _SECRET = re.compile(
     re.IGNORECASE,
 )
 _NO_SECRET = re.compile(
-    r"(?:path|file|class|type|sectionname|allowedids|length|bytes|count|interval\w*|timeout\w*)\Z",
+    r"(?:path|file|class|type|sectionname|allowedids|length|bytes|count|interval\w{0,50}|timeout\w{0,50})\Z",
     re.IGNORECASE,
 )
 
 _PAIR = re.compile(
-    r"""(["']?)([\w.-]+)(\1\s*[:=]\s*)("(?:[^"\\]|\\.)*"|'(?:[^'\\]|\\.)*'|[^\s,;&"'{}\[\]]+)"""
+    r"""(["']?)(?<![\w.-])([\w.-]++)(\1\s*[:=]\s*)("(?:[^"\\]|\\.)*"|'(?:[^'\\]|\\.)*'|[^\s,;&"'{}\[\]]+)"""
 )
 _KEY_AND_VALUE = re.compile(r'("key"\s*:\s*"([^"]*)"\s*,\s*"value"\s*:\s*)"(?:[^"\\]|\\.)*"')
-_FLAG = re.compile(r"(--?[\w-]+)([ =])(\S+)")
+_FLAG = re.compile(r"(--?[\w-]{1,100}+)([ =])(\S+)")
 _KEY_END = re.compile(r"-----END [A-Z ]*PRIVATE KEY-----")
 _ALWAYS = (
     (
@@ -34,9 +34,9 @@ _ALWAYS = (
         ),
         REDACTED,
     ),
-    (re.compile(r"(\w+://)[^/\s@\"']+:[^/\s@\"']*@"), rf"\1{REDACTED}@"),
+    (re.compile(r"(\w://)[^/\s@\"':]++:[^/\s@\"']*+@"), rf"\1{REDACTED}@"),
     (re.compile(r"\b((?:bearer|basic)\s+)[\w.~+/=-]{8,}", re.IGNORECASE), rf"\1{REDACTED}"),
-    (re.compile(r"\beyJ[\w-]{10,}\.[\w-]+\.[\w-]*"), REDACTED),  # a JSON web token
+    (re.compile(r"(?<![\w-])eyJ[\w-]{10,}+\.[\w-]+\.[\w-]*"), REDACTED),  # a JSON web token
 )
 
 

@@ -47,7 +47,7 @@ def test_a_bookie_and_its_tools_write_private_files_into_prepared_directories(
         cluster.run("ledger", "write", stdin=b"private payload\n")
         assert exposed(home, forbidden) <= prepared
         cluster.stop()
-        for command in ("index rebuild locations", "index convert --to sorted"):
+        for command in ("index rebuild locations", f"index convert --to sorted -j {journal}"):
             result = bkctl(*command.split(), "-l", str(ledgers), "--yes")
             assert result.code == 0, result.err
             assert exposed(home, forbidden) <= prepared, command

@@ -274,7 +274,6 @@ def _shown(wishes: _Wishes) -> int:
         for name in ("COLUMNS", "LINES"):  # exported values would hide the real size of the terminal
             os.environ.pop(name, None)
     options, started = global_options(), time.monotonic()
-    options.rejects_other_cluster = True
     extend_proxy_to_session()
     with store_use_of(options):
         view = asyncio.run(_show(wishes))
