@@ -201,7 +201,7 @@ def _secrets(found: "ConfigValues | None") -> list[str]:
         for key, values in found.assignments.items():
             said[key] = [value for value, _ in values]
             with contextlib.suppress(BadInputError):  # an unresolved reference
-                said[key] += [found.resolved(*each) for each in values]
+                said[key] += [found.resolved([each]) for each in values]
             if not _is_known(key) and not found.refers_to(key):  # the referring key decides otherwise
                 suspects += said[key]
     return secrets_in(said | {name: [value] for name, value in os.environ.items()}, suspects)
