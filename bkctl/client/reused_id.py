@@ -78,7 +78,7 @@ class ReusedIds:
     def overwriting(self, ledger_id: LedgerId) -> Iterator[None]:
         """Permit bookies that cannot delete the earlier ledger, such as Apache BookKeeper's.
 
-        That is safe only if the caller closes the new ledger itself, or else deletes it. An import does so.
+        That is safe only if the caller closes the new ledger itself, or else deletes it.
         """
         self._overwritten.add(ledger_id)
         try:

@@ -76,7 +76,7 @@ def find(cluster: Cluster, planted: set[int]) -> str:
     lost = {_stats(cluster, _HELD)["ledgers"][0]["ledgerId"]: _HELD}
     if scalable.is_supported(cluster):
         lost[scalable.segments(cluster, scalable.SPLIT)[scalable.SEALED][0]] = scalable.SEALED
-    cluster.bkctl("ledger", "delete", *map(str, lost), "--confirm", str(len(lost)))
+    cluster.bkctl("ledger", "delete", *map(str, lost), "--confirm", str(len(lost)), "--accept-loss")
     with ThreadPoolExecutor() as threads:
         orphans = threads.submit(
             cluster.bkctl, "pulsar", "orphans", "--wait", "1m", "--older", "1m", "--no-others"

@@ -9,7 +9,6 @@ from bkctl.cli.app import single_command
 from bkctl.cli.context import metadata_uri
 from bkctl.cli.event_loop import run
 from bkctl.cli.exit_codes import ExitCode
-from bkctl.cli.options import global_options
 from bkctl.cli.shared.snapshots import Refresh, create_poller, open_store
 from bkctl.cli.traits import Traits
 from bkctl.errors import BadInputError, MetadataStoreError, NoClusterError
@@ -97,7 +96,6 @@ class _LatestSnapshot:
     async def follow(self, refresh_ms: int) -> None:
         """Poll the cluster continuously. Raises MetadataStoreError if the store cannot be opened."""
         store = await open_store()
-        global_options().rejects_other_cluster = True  # each later session must reach the same cluster
         collector = create_poller(
             store,
             refresh_ms=refresh_ms,

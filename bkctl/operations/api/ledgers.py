@@ -106,24 +106,30 @@ class LedgerOperations(AdminBase):
         return await count_ledgers(self._store.ledgers, wanted, progress)
 
     async def plan_ledger_deletion(
-        self, targets: Iterable[int | str], *, progress: ProgressCallback | None = None
+        self,
+        targets: Iterable[int | str],
+        *,
+        accept_loss: bool = False,
+        progress: ProgressCallback | None = None,
     ) -> "LedgerDeletionPlan":
         """Determine what the deletion of ledgers would destroy, and which streams and topics use them.
 
         Args:
             targets: Ledger ids. A string is the path of a stray node, which lies in the ledger hierarchy but
                 is not a ledger.
-            progress: Receives a warning if a ledger is a segment of a stream.
+            accept_loss: Include ledgers that a stream, or a Pulsar topic in this store, still uses.
+            progress: Receives a warning if a ledger's metadata is corrupt.
 
         Returns:
             The plan for `delete_ledgers`. Nothing has been written.
 
         Raises:
             IncorrectParameterError: A target is neither a valid ledger id nor a path.
+            RefusedError: A ledger is still in use, and `accept_loss` is not set.
         """
         from bkctl.operations.ledgers.delete import plan_deletion
 
-        return await plan_deletion(self._store, targets, progress)
+        return await plan_deletion(self._store, targets, progress, accept_loss=accept_loss)
 
     @changing(succeeded=lambda result: not result.errors, targets=("targets",))
     async def delete_ledgers(

@@ -46,12 +46,14 @@ class RebalancePlan:
         locations: The network location of each bookie whose rack is known.
         passed_over: The number of small replicas that were not considered, to bound memory. If it is not 0,
             another plan may find more moves.
+        unresponsive: The registered bookies that are left out because they did not report their disk usage.
     """
 
     disks: dict[BookieId, Disk]
     balance: BalancePlan
     locations: dict[BookieId, str]
     passed_over: int = 0
+    unresponsive: tuple[BookieId, ...] = ()
 
     @property
     def skew(self) -> float:
@@ -106,7 +108,7 @@ async def plan_rebalance(
     """Scan all ledgers and choose moves. Raises BookieHandleNotAvailableError if no disk usage is known."""
     store = client.metadata
     client.chooser.require_policy()
-    disks, marked, left, hosts = await together(
+    (disks, unresponsive), marked, left, hosts = await together(
         _read_disks(client, progress), _read_marked(store), _left_behind(store), client.chooser.hosts()
     )
     policy, cluster = await client.chooser.placement(disks)
@@ -127,7 +129,7 @@ async def plan_rebalance(
         bookie_id: _with_ledgers(disk, live[bookie_id], left[bookie_id]) for bookie_id, disk in disks.items()
     }
     plan = plan_balance(disks, candidates, locations, max_skew, bytes_max, hosts)
-    return RebalancePlan(disks, plan, locations, candidates.passed_over)
+    return RebalancePlan(disks, plan, locations, candidates.passed_over, unresponsive)
 
 
 async def _read_marked(store: MetadataStore) -> set[LedgerId]:
@@ -157,7 +159,10 @@ def _with_ledgers(disk: Disk, live_bytes: int, left_bytes: int) -> Disk:
     return replace(disk, used_bytes=used, leaving_bytes=min(left_bytes, used - min(used, live_bytes)))
 
 
-async def _read_disks(client: BookKeeper, progress: ProgressCallback | None) -> dict[BookieId, Disk]:
+async def _read_disks(
+    client: BookKeeper, progress: ProgressCallback | None
+) -> tuple[dict[BookieId, Disk], tuple[BookieId, ...]]:
+    """Return the disks, and the bookies that have not reported theirs."""
     registration = client.metadata.registration
     listed, reserved = await together(registration.sets(), client.metadata.maintenance.active())
     writable = set(listed.writable)
@@ -168,9 +173,10 @@ async def _read_disks(client: BookKeeper, progress: ProgressCallback | None) -> 
     results = await asyncio.gather(
         *(client.pool.channel(bookie_id).capacity() for bookie_id in bookies), return_exceptions=True
     )
-    disks = {}
+    disks, unresponsive = {}, []
     for bookie_id, result in zip(bookies, results, strict=True):
         if isinstance(result, BkctlError):
+            unresponsive.append(bookie_id)
             notify(
                 progress, f"bookie {bookie_id} is skipped because it does not report its disk usage: {result}"
             )
@@ -188,7 +194,7 @@ async def _read_disks(client: BookKeeper, progress: ProgressCallback | None) -> 
         raise BookieHandleNotAvailableError(
             f"no bookie reports its disk usage; see '{Command('bookie list')}'"
         )
-    return disks
+    return disks, tuple(unresponsive)
 
 
 async def _closed_ledgers(

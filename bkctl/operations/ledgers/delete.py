@@ -86,7 +86,7 @@ async def plan_deletion(
     targets: Iterable[int | str],
     progress: ProgressCallback | None,
     *,
-    accept_loss: bool = False,
+    accept_loss: bool,
 ) -> LedgerDeletionPlan:
     """Read the ledgers. Raises RefusedError if one is still in use, unless `accept_loss` is set."""
     unique = tuple(dict.fromkeys(map(_valid_target, targets)))

@@ -24,11 +24,16 @@ def test_space_in_a_grace_period_is_named(
     assert ("space on spare until their grace period ends" in notes) == bool(repair_bytes)
 
 
-@pytest.mark.parametrize(("passed_over", "code"), [(0, 0), (5, 9)])
+@pytest.mark.parametrize(("passed_over", "down", "code"), [(0, (), 0), (5, (), 9), (0, ("b",), 9)])
 def test_a_run_that_needs_another_one_is_partial(
-    bkctl: Bkctl, uri: str, monkeypatch: pytest.MonkeyPatch, passed_over: int, code: int
+    bkctl: Bkctl,
+    uri: str,
+    monkeypatch: pytest.MonkeyPatch,
+    passed_over: int,
+    down: tuple[BookieId, ...],
+    code: int,
 ) -> None:
     disks = {BookieId("full"): Disk(100, 90), BookieId("spare"): Disk(100, 50)}
-    plan = RebalancePlan(disks, BalancePlan(disks), {}, passed_over)
+    plan = RebalancePlan(disks, BalancePlan(disks), {}, passed_over, down)
     monkeypatch.setattr(BookKeeperAdmin, "plan_rebalance", AsyncMock(return_value=plan))
     assert bkctl("cluster", "rebalance", "--yes", "-u", uri).code == code

@@ -54,7 +54,10 @@ def test_the_stream_is_shown(bkctl: Bkctl, cluster: ScriptedCluster, words: str)
     ]
 
 
-@sweep("words", ["ledger delete 7", "ledger recover 7", "ledger fence 7", "shell readledger -l 7 -r"])
+@sweep(
+    "words",
+    ["ledger delete 7 --accept-loss", "ledger recover 7", "ledger fence 7", "shell readledger -l 7 -r"],
+)
 def test_a_prompt_names_the_stream_and_its_subscribers(
     bkctl: Bkctl, cluster: ScriptedCluster, uri: str, words: str
 ) -> None:
@@ -70,11 +73,12 @@ def test_a_prompt_names_the_stream_and_its_subscribers(
 
 
 @sweep("words", ["ledger delete 7 --confirm 1", "shell deleteledger -l 7 -f"])
-def test_deleting_a_segment_warns_and_undo_names_it(
+def test_deleting_a_segment_needs_consent_and_undo_names_it(
     bkctl: Bkctl, cluster: ScriptedCluster, words: str
 ) -> None:
     result = bkctl(*words.split())
-    assert (result.code, STREAM in result.err, "bkctl log truncate" in result.err) == (0, True, True)
+    assert (result.code, STREAM in result.err, "bkctl log truncate" in result.err) == (4, True, True)
+    assert bkctl("ledger", "delete", "7", "--confirm", "1", "--accept-loss").code == 0
     (problem,) = items(bkctl, "metadata", "verify", code=7)
     assert problem["problem"] == "ledger 7 (stream /app/logs/orders, segment 1) is missing"
     run = items(bkctl, "undo", "list")[-1]["run"]

@@ -89,7 +89,8 @@ def rebalance(
     'bkctl undo' can revert the moves, and this command counts the replicas as deleted. If it is interrupted,
     run it again to resume.
 
-    Exit code 9: some ledgers did not move, or another run is needed; 124: --timeout expired.
+    Exit code 9: some ledgers did not move, a bookie did not respond, or another run is needed; 124:
+    --timeout expired.
     """
     from bkctl.operations.bookies.rebalance import uncollected_bytes
     from bkctl.operations.bookies.recover import MoveResult
@@ -132,7 +133,7 @@ def rebalance(
         rows.end()
     _report_imbalance(found, uncollected_bytes(found, rows.result), max_skew / 100)
     is_unfinished = found.passed_over and not found.balance.is_cut and found.expected_skew > max_skew / 100
-    if rows.result.failed or is_unfinished:
+    if rows.result.failed or is_unfinished or found.unresponsive:
         raise typer.Exit(ExitCode.PARTIAL)
 
 

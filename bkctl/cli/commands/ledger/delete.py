@@ -57,6 +57,9 @@ def delete(
         Path | None,
         typer.Option("--undo-file", metavar="FILE", help="Also write the undo record to this new file."),
     ] = None,
+    accept_loss: Annotated[
+        bool, typer.Option("--accept-loss", help="Also delete ledgers that a stream or topic still uses.")
+    ] = False,
 ) -> None:
     """Delete ledgers.
 
@@ -64,10 +67,12 @@ def delete(
     `bkctl ledger delete 42 --undo-file 42.undo`
 
     'bkctl undo' can restore a ledger for 10 minutes; 'bkctl undo apply --help' names the exceptions. With
-    --undo-file, it can do so on another machine or as another user. To remove old records of a stream, use
-    'bkctl log truncate' instead.
+    --undo-file, it can do so on another machine or as another user.
 
-    Exit code 9: some ledgers could not be deleted.
+    Nothing is deleted if a stream, or a Pulsar topic in the same metadata store, still uses one of the
+    ledgers. To remove old records of a stream, use 'bkctl log truncate'.
+
+    Exit code 4: a ledger is in use; 9: some ledgers could not be deleted.
     """
     if undo_file is not None:
         require_new_file(undo_file)
@@ -77,7 +82,12 @@ def delete(
         report_empty_list("LedgerDeletion")
         return
     uri = metadata_uri_to_change()
-    plan = run_admin(uri, lambda admin, progress: admin.plan_ledger_deletion(ledger_ids, progress=progress))
+    plan = run_admin(
+        uri,
+        lambda admin, progress: admin.plan_ledger_deletion(
+            ledger_ids, accept_loss=accept_loss, progress=progress
+        ),
+    )
     if plan.corrupt and STDIN in ledgers:  # `ledger list -o name` prints ids that its table does not show
         raise RefusedError(
             f"nothing was deleted, because the metadata of {describe_list(plan.corrupt)} is corrupt; remove"
