@@ -860,5 +860,5 @@ def reject_unfinished_import(ledger_id: LedgerId, metadata: LedgerMetadata) -> N
     if IMPORTING_KEY in metadata.custom_metadata:
         raise ReadError(
             f"ledger {ledger_id} may be incomplete, because its import has not finished; wait for "
-            f"'{Command('ledger import')}', or run it again"
+            f"'{Command('ledger import')}', run it again, or delete the ledger"
         )

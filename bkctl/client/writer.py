@@ -104,7 +104,6 @@ class LedgerWriter:
     """
 
     _advanced = False  # whether the caller chooses the entry ids
-    _publishes_at_end = True  # whether readers need the LAC if the ledger stays open
 
     def __init__(
         self,
@@ -727,7 +726,7 @@ class LedgerWriter:
         self._client = None
         # The LAC must not reach another ledger that has reused the id.
         timeout_s = self._settings.add_timeout_ms / 1000 * _LOOKUP_SHARE
-        if self._publishes_at_end and not self._is_visible and await self._actions.may_be_unclosed(timeout_s):
+        if not self._is_visible and await self._actions.may_be_unclosed(timeout_s):
             await self._publish()
 
     def _abandon(self) -> None:

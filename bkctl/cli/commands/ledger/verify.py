@@ -26,6 +26,7 @@ from bkctl.cli.progress import open_ended_progress
 from bkctl.cli.render import Column, Row
 from bkctl.cli.shared.replica_moves import live_row_writer
 from bkctl.cli.standard_input import claim_stdin
+from bkctl.cli.stdin_lists import ListParser
 from bkctl.cli.traits import Ignored, Traits
 from bkctl.errors import BadInputError
 from bkctl.filters.quantities import parse_ratio
@@ -196,12 +197,14 @@ class _Ledgers:
 
         for wanted in self.named:
             yield wanted
+        parser = ListParser("stdin", parse_ledger_range)
         while self.stdin and (line := await asyncio.to_thread(sys.stdin.readline, _LINE_CHARS_MAX)):
             if len(line) == _LINE_CHARS_MAX and not line.endswith("\n"):  # it may end within an id
                 raise BadInputError(f"stdin has a line of over {_LINE_CHARS_MAX:,} characters; split it")
-            for word in line.lstrip("\ufeff").split():
-                for text in split_commas(word):
-                    yield parse_ledger_range(text)
+            for wanted in parser.feed(line):
+                yield wanted
+        for wanted in parser.end():
+            yield wanted
 
 
 def _summary(result: "VerificationResult", *, all_bookies: bool) -> Iterator[str]:
