@@ -149,7 +149,7 @@ class RowWriter:
         self._follows_change = is_change() and not options.dry_run
         self._failure: BadInputError | None = None
         if click.get_current_context(silent=True) is not None:
-            warn_about_format(form, columns, options)
+            warn_about_format(form, options)
 
     @property
     def full(self) -> bool:

@@ -50,7 +50,7 @@ class Context:
         fallback_conf: A second client file for one invocation.
         bookie_conf: The bookie's configuration that provides credentials.
         is_default: No option and no BKCTL variable names the cluster.
-        failed_selection: Why a more specific selection named no cluster. This one must then not be changed.
+        failed_selection: Why a more specific selection named no cluster. Commands then reject this one.
         warnings: The mistakes in the contexts file that concern this cluster.
         pin: The instance id that sessions must find. Copies of a context share it.
         proxy_url: The SOCKS5 proxy for all connections. It may contain a password.

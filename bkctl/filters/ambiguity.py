@@ -13,10 +13,10 @@ def require_unambiguous(key: str, symbol: str, text: str, keys: Collection[str])
     """Raise BadInputError with the right spelling. `key` is the condition's column, one of all `keys`."""
     is_order = symbol[0] in "<>"
     if key == "ctime" and "age" in keys and is_order and is_duration(text):
-        older, newer = f"age{symbol.translate(_MIRRORED)}{text}", f"age{symbol}{text}"
+        one, other = f"age{symbol.translate(_MIRRORED)}{text}", f"age{symbol}{text}"
         raise BadInputError(
-            f"a time before '{text}' ago is a greater age, so this can be read both ways; use {older} or"
-            f" {newer}, or a date"
+            f"a time compared with a duration can be read both ways; compare the age, as in '{one}' or"
+            f" '{other}', or give a date"
         )
     if key == "age" and is_order and re.fullmatch(r"[0-9.]+", text.strip("0.")):
         raise BadInputError(f"an age needs a unit, as in {text[:100]}d or {text[:100]}s")

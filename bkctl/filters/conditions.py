@@ -1,4 +1,4 @@
-"""Parses a condition on one column, such as `state=open`, `size>1.5G`, `used>=80%` or `created<30d`.
+"""Parses a condition on one column, such as `state=open`, `size>1.5G`, `used>=80%` or `age>30d`.
 
 The value is parsed by the column's type, and a value that does not fit is an error. A mistyped condition
 therefore never selects all rows or none, which matters because the result may be piped into a deletion.
@@ -19,6 +19,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from bkctl.errors import BadInputError
+from bkctl.filters.ambiguity import require_unambiguous
 from bkctl.filters.values import ValueType, parse_amount, parse_flag, parse_period, time_ms_of
 from bkctl.formats.long_names import natural_sort_key
 
@@ -87,9 +88,9 @@ def parse_condition[R](expression: str, fields: Sequence[Field[R]], now_ms: int)
     match = _CONDITION.fullmatch(expression)
     if match is None:
         raise BadInputError(f"invalid filter '{expression[:200]}'; use COLUMN=value, !=, <, >, <=, >= or ~")
-    return _Condition(
-        expression, find_field(match[1].strip(), fields), match[2], match[3].strip(), now_ms
-    ).holds
+    field, symbol, text = find_field(match[1].strip(), fields), match[2], match[3].strip()
+    require_unambiguous(field.names[0], symbol, text, [each.names[0] for each in fields])
+    return _Condition(expression, field, symbol, text, now_ms).holds
 
 
 class _Condition[R]:

@@ -1,11 +1,10 @@
 """Decides whether the output options call for rows, and warns about those that cannot have an effect."""
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection
 
 from bkctl.cli.confirm import note
 from bkctl.cli.option_warnings import warn_ignored
 from bkctl.cli.options import GlobalOptions, Output, global_options
-from bkctl.cli.rows.columns import Column
 
 FORMAT_OPTIONS = ("--output", "--columns", "--query", "--no-headers")
 _ROW_OPTIONS = (*FORMAT_OPTIONS, "--filter", "--sort", "--limit")
@@ -33,7 +32,7 @@ def warn_if_held_back() -> None:
         note(f"warning: {option} needs all rows, so nothing is printed while more of them may follow")
 
 
-def warn_about_format(form: Output, columns: Sequence[Column], options: GlobalOptions) -> None:
+def warn_about_format(form: Output, options: GlobalOptions) -> None:
     """Warn about the options that the format ignores."""
     if options.no_headers and form in (Output.JSON, Output.JSONL, Output.YAML):
         warn_ignored("--no-headers", f"with {form} output")

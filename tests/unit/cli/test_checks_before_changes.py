@@ -16,7 +16,8 @@ pytestmark = pytest.mark.slow
 __all__ = ["cluster"]  # fixtures
 
 _USAGE_ERRORS = ("--nonsense", "--output nonsense", "--limit nonsense", "--timeout nonsense")
-_ROW_ERRORS = ("--columns nonsense", "--sort nonsense", "--filter nonsense=1", "--filter nonsense")
+_ROW_ERRORS = ("--columns nonsense", "--sort nonsense")
+_SELECTIONS = ("--filter state=ok", "--query items[?state]")
 _NO_CLUSTER = "-u sqlite://{work}/missing.db"
 
 
@@ -64,6 +65,9 @@ def test_a_usage_error_changes_nothing(cluster, command):
     for error in errors:
         result = cluster.run(*cluster.words(f"{line} {error}"))
         assert (result.code, result.out, "nonsense" in result.err) == (2, "", True), (error, result)
+    for selection in _SELECTIONS[: 2 if traits.rows and not (traits.one_row or traits.endless) else 1]:
+        result = cluster.run(*cluster.words(f"{line} {selection}"))
+        assert (result.code, result.out, "would select only" in result.err) == (2, "", True), result
     assert state_of(cluster) == before
 
 

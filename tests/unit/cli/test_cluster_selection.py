@@ -83,6 +83,7 @@ READ_ARGUMENTS = {
     "metadata diff": "{work}/own.gz",
     "cookie show": "a",
     "pulsar why": "1",
+    "shell listbookies": "-a",
     "top": "--once",
     "repl": "-e 'ledger list'",
     "exporter": "--listen 127.0.0.1:0",
@@ -494,7 +495,8 @@ def test_every_reading_command_rejects_another_cluster_at_the_address_of_its_con
     two.add_context("meant", two.uris["meant"])
     two.redirect()
     result = two.run([*words, "--timeout", "20"], {"-C": "meant"})
-    assert (result.code, result.out, "context accept meant another" in result.err) == (4, "", True), result
+    assert (result.code, "context accept meant another" in result.err) == (4, True), result
+    assert result.out == "" or result.out.startswith("ready http")  # the exporter listens first
 
 
 def test_another_cluster_can_be_used_once_it_is_accepted(two):

@@ -109,8 +109,10 @@ def age_in_store(cluster, ledger_id, days):
 
 def test_a_time_filter_selects_no_young_ledger_as_old(cluster):
     young = create(cluster)
-    assert young not in listed(cluster, "--filter", "ctime<30d") + listed(cluster, "--filter", "age>30d")
-    assert young in listed(cluster, "--filter", "created>1d", "--filter", "age<1d")
+    assert young not in listed(cluster, "--filter", "ctime<2020-01-01") + listed(
+        cluster, "--filter", "age>30d"
+    )
+    assert young in listed(cluster, "--filter", "created>2020-01-01", "--filter", "age<1d")
     result = cluster.run("ledger", "list", "--filter", "ctime<yesterday", "-o", "name")
     assert (result.code, result.out) == (2, "")
 

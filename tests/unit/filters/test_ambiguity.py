@@ -10,7 +10,11 @@ KEYS = ("ledger_id", "ctime", "age")
 
 @pytest.mark.parametrize(
     ("condition", "advice"),
-    [("ctime > 30d", "age<30d or age>30d"), ("age >= 30", "30d or 30s"), ("ledger_id != 100,200", "repeat")],
+    [
+        ("ctime > 30d", "'age<30d' or 'age>30d'"),
+        ("age >= 30", "30d or 30s"),
+        ("ledger_id != 100,200", "repeat"),
+    ],
 )
 def test_an_ambiguous_condition_is_rejected(condition, advice):
     with pytest.raises(BadInputError, match=advice):

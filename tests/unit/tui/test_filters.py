@@ -21,7 +21,7 @@ ROW = LedgerRow(4711, "CLOSED", 3, 3, 2, 1, ("b1", "b2", "b3"), 9, 50_000, ctime
         ("size>1000", True), ("length>1M", False), ("size=48.8 KiB", True), ("age<10m", True),
         ("age>3m", False),
         ("E/Qw/Qa=3/3/2", True), ("seg=1 ledger=4711 entries=10", True), ("last ensemble~b2", True),
-        ("state!=open", True), ("created<1m", True), ("1970", False),
+        ("state!=open", True), ("created<1971-01-01", True), ("1970", False),
     ],
 )  # fmt: skip
 def test_ledgers_are_filtered_by_the_titles_on_screen(text, holds):
