@@ -45,12 +45,15 @@ def test_other_mistakes_keep_their_message(bkctl, line):
     assert SCRIPT not in result.err
 
 
-def test_commands_that_both_programs_accept_still_run(bkctl, uri, tmp_path):
+def test_a_command_of_both_programs_runs_unless_its_meaning_differs(bkctl, uri, tmp_path):
     assert bkctl("bookies", "list", "-u", uri).code == 0
     options = ("-u", uri, "-j", str(tmp_path / "j"), "-l", str(tmp_path / "l"), "--bookie-id", "b1")
     result = bkctl("bookies", "init", *options)
-    assert result.code == 0
-    assert "use 'bkctl cluster init'" in result.err
+    assert (result.code, "cluster init'" in result.err, "'bkctl bookie init'" in result.err) == (
+        2,
+        True,
+        True,
+    )
     assert SCRIPT not in bkctl("bookie", "init", *options).err
 
 

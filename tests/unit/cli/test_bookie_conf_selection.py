@@ -38,7 +38,7 @@ def test_the_option_precedes_a_context_and_the_variable_follows_it(bkctl, tmp_pa
     monkeypatch.setenv("BOOKIE_CONF", str(conf))
     assert other in bkctl(*info).out
     assert uri in bkctl(*info, "-c", str(conf)).out
-    assert other in bkctl(*info, "-c", str(conf), "-C", "other").out
+    assert bkctl(*info, "-c", str(conf), "-C", "other").code == 2
     monkeypatch.setattr("sys.stdin", io.StringIO(" ".join(info)))
     assert uri in bkctl("repl", "-c", str(conf)).out
 

@@ -20,7 +20,7 @@ from tests.unit.cli.declared_traits import NODES
 
 _VALUES: dict[Callable[[str], float], dict[str, float]] = {
     parse_duration_s: {
-        "0": 0, "2": 2, ".5": 0.5, "1e3": 1000, "500ms": 0.5, "1.5s": 1.5, "10m": 600, "1M": 60, "2H": 7200,
+        "0": 0, "2": 2, ".5": 0.5, "1e3": 1000, "500ms": 0.5, "1.5s": 1.5, "10m": 600, "2H": 7200,
         "1h30m": 5400, "2d": 172_800, "999999w": 999_999 * 604_800,
     },
     parse_size: {
