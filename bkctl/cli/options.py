@@ -82,7 +82,6 @@ class GlobalOptions:
     target: "Context | None" = None  # the cluster that prompts name; it may be a namespace of streams
     changes_cluster: bool = False  # the command has declared a change of `target`
     has_named_cluster: bool = False  # a prompt has shown `target`
-    rejects_other_cluster: bool = False  # set by a reading command whose warning would not be seen
     reached: str = ""  # the instance id that a session has found at `target`
     repeat_check: Callable[[], None] | None = None  # checks that id again; see `cli.cluster_check`
 
