@@ -29,6 +29,10 @@ def command_of(line):
     return max((name for name in TRAITS if f"{line} ".startswith(f"{name} ")), key=len)
 
 
+def without_sort(line):
+    return re.sub(r" --sort \S+", "", line)
+
+
 @dataclass(frozen=True)
 class Choice:
     """A combination of row options. `condition` is a column, an operator and a value."""
@@ -109,7 +113,8 @@ class Listing:
 
     def _run(self, *words):
         (self._cluster.work / "exported.tar").unlink(missing_ok=True)
-        return self._cluster.run(self._line, *words)
+        is_sorted = any(word.startswith("--sort") for word in words)
+        return self._cluster.run(without_sort(self._line) if is_sorted else self._line, *words)
 
     def choose(self, chance, options):
         every = random_choice(chance, self._rows, self._keys)
@@ -118,7 +123,11 @@ class Listing:
             choice = replace(choice, query="", limit=every.limit if choice.query else choice.limit)
         if "--sort" in self._line and choice.sort:  # its own order varies, so there must be no ties
             choice = replace(choice, sort=f"-{self._keys[0]}")
-        return choice if self._first_key in self._keys else replace(choice, columns=every.columns)
+        if self._first_key not in self._keys:
+            choice = replace(choice, columns=every.columns)
+        if choice.query and choice.columns:  # a query may use only the printed columns
+            choice = replace(choice, columns=tuple(dict.fromkeys([*choice.columns, *self._keys])))
+        return choice
 
     def check(self, choice, form):
         result = self._run(*choice.words(), "-o", form)
@@ -196,7 +205,7 @@ def test_shortcuts_select_the_same_rows(listed, line, seed):
 @sweep("line", LISTS, every=12)
 def test_no_list_ignores_an_unknown_column(listed, line):
     (listed.work / "exported.tar").unlink(missing_ok=True)
-    result = listed.run(line, "--sort", "nonsense")
+    result = listed.run(without_sort(line), "--sort", "nonsense")
     assert (result.code, "no column 'nonsense'" in result.err) == (2, True), result
 
 
