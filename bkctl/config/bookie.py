@@ -27,7 +27,6 @@ from bkctl.config.security import SecuritySettings, remove_unsupported_provider
 from bkctl.errors import BadInputError
 from bkctl.formats.cookie import Cookie, make_cookie
 from bkctl.formats.service_uri import DEFAULT_ROOT, from_zk_servers, is_oxia
-from bkctl.types import Address
 
 MIB = 1 << 20
 LOG_LEVELS = ("debug", "info", "warning", "error")
@@ -540,8 +539,6 @@ def _settings(found: ConfigValues, source: SettingsSource) -> BookieSettings:
     settings = BookieSettings(
         **values, startup_errors=tuple(startup_errors), origins=origins, source=replace(source, values=values)
     )
-    if said := open_services_warning(settings):
-        warnings.append(said)
     warnings += [*value_warnings(settings, origins), *store_warnings(settings, settings.metadata_uri)]
     settings = replace(settings, warnings=tuple(warnings))
     check_relations(settings)
@@ -572,25 +569,6 @@ def _check_other_keys(found: ConfigValues) -> tuple[list[str], list[str]]:
             meant = f"; did you mean {near[0]}?" if near else ""
             warnings.append(f"{where}: unknown key {key} is ignored{meant}")
     return warnings, startup_errors
-
-
-def open_services_warning(settings: BookieSettings, *, http_only: bool = False) -> str:
-    """Return a warning about admin services that remote clients can use without authentication, or "".
-
-    A metrics endpoint alone causes no warning, because it is meant to be scraped remotely.
-    """
-    if settings.reject_unauthenticated or settings.admin_tokens or settings.rights_file:
-        return ""
-    found = []
-    grpc_authenticates = settings.tls and settings.tls_client_authentication
-    if settings.admin_enabled and not http_only and not grpc_authenticates:
-        found.append(("the admin service", "bkctl.adminHost", settings.admin_host))
-    if settings.http_enabled and not (settings.http_tls and settings.http_trust_store):
-        found.append(("the HTTP admin API", "httpServerHost", settings.http_host))
-    names = [f"{name} ({key}={host})" for name, key, host in found if not Address(host, 0).is_loopback]
-    if not names:
-        return ""
-    return f"unauthenticated remote clients can use {' and '.join(names)}; set bkctl.refuseStrangers=true"
 
 
 def scrub_window(settings: BookieSettings) -> DailyWindow:

@@ -6,6 +6,7 @@ They are the defaults only so that a bookie that already has its data there stil
 from pathlib import Path
 
 from bkctl.config.bookie import BookieSettings, directories_by_key
+from bkctl.config.likely_mistakes import directory_mistake
 from bkctl.errors import BadInputError
 
 DEFAULT_LIMIT = "a default directory below /tmp applies only if it already holds a bookie's data"
@@ -21,10 +22,17 @@ def missing_directory_keys(settings: BookieSettings) -> list[str]:
 
 
 def require_directories(settings: BookieSettings, otherwise: str = "") -> None:
-    """Raise BadInputError if a default directory has no cookie. `otherwise` is further advice. Blocks."""
+    """Raise BadInputError if a default directory has no cookie, or a new one seems mistyped. Blocks.
+
+    `otherwise` is further advice for the first case.
+    """
     if keys := missing_directory_keys(settings):
         advice = f"set {' and '.join(keys)} to permanent storage, because {DEFAULT_LIMIT}"
         raise BadInputError(f"{advice}; {otherwise}" if otherwise else advice)
+    for key, names in directories_by_key(settings).items():
+        for name in names:
+            if (mistake := directory_mistake(name)) and not (may_have_cookie(name) or Path(name).is_dir()):
+                raise BadInputError(f"{key}: {mistake}; if that name is intended, create the directory first")
 
 
 def may_have_cookie(name: str) -> bool:

@@ -38,6 +38,7 @@ from bkctl.localcluster.tls import bookie_conf
 from bkctl.runtime import running_time
 from bkctl.runtime.advice import Command
 from bkctl.runtime.backoff import Backoff
+from bkctl.runtime.files import open_private
 from bkctl.runtime.memory_limit import find_memory_limit
 from bkctl.runtime.paths import path_exists
 from bkctl.runtime.tasks import cancel, run_all
@@ -125,12 +126,12 @@ class LocalBookie:
 
         Raises BookieStartError if it exits or is not ready in time.
         """
-        self._data.mkdir(parents=True, exist_ok=True)
+        self._data.mkdir(0o700, parents=True, exist_ok=True)
         began = time.monotonic()
         child = child_bkctl(self._words(count), None)
         if self._confine is not None:
             child = self._confine(child)
-        with self.log_path.open("ab") as log:
+        with open(self.log_path, "ab", opener=open_private) as log:
             self._process = await asyncio.create_subprocess_exec(
                 *child.arguments,
                 env=child.environment,
@@ -176,7 +177,7 @@ class LocalBookie:
         """Copy the rest of the bookie's stdout to its log."""
         assert self._process is not None
         assert self._process.stdout is not None
-        with self.log_path.open("ab", buffering=0) as log:
+        with open(self.log_path, "ab", buffering=0, opener=open_private) as log:
             while line := await self._process.stdout.readline():
                 log.write(line)
 
@@ -400,7 +401,7 @@ def plan_cluster(
 
     Raises ConflictError if the cluster is running, and BadInputError if `count` is below the existing number.
     """
-    directory.mkdir(parents=True, exist_ok=True)
+    directory.mkdir(0o700, parents=True, exist_ok=True)
     known: tuple[BookieState, ...] = ()
     try:
         old = read_state(directory)

@@ -639,9 +639,10 @@ _ALL = (
         Severity.INFO,
         "Some closed ledgers have only one replica of each entry, although the cluster has several bookies. "
         "Their writers asked for that, or created them while the cluster had one bookie. Re-replication "
-        "never raises a write quorum, so export these ledgers and import them with a larger one.",
+        "never raises a write quorum, so such a ledger needs a copy with a new id.",
         "ledger list --filter write_quorum_size=1",
-        action="export the ledgers that need more replicas, and import them with a larger write quorum",
+        action="export the ledgers that need more replicas, import them with --new-ids, switch their "
+        "applications to the new ids, and then delete the old ledgers",
     ),
     Explanation(
         "COPIES_IN_ONE_RACK",

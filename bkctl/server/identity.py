@@ -32,6 +32,7 @@ from bkctl.runtime.file_locks import lock_holder
 from bkctl.runtime.paths import is_directory, path_exists
 from bkctl.server.advertised_address import UnresolvedHostError, detect_host, ip_of, listening_ip
 from bkctl.server.mounts import require_mounted
+from bkctl.storage import modes
 from bkctl.storage.fs import Fs, write_file
 from bkctl.storage.pools import Cancel, run_alone, run_in
 from bkctl.storage.storage_class import CHANGING_NAME
@@ -143,7 +144,9 @@ def current_directories(directories: Sequence[str]) -> list[Path]:
     currents = _usable_currents(directories)
     for current in currents:
         with _using(current.parent):
-            current.mkdir(0o700, parents=True, exist_ok=True)  # it holds entries and master keys
+            modes.create_directories(current)
+            with contextlib.suppress(OSError):  # it belongs to another user, or its disk is read-only
+                modes.restrict(current, 0o770)  # Apache BookKeeper's files are readable for every user
     return currents
 
 

@@ -133,7 +133,7 @@ SCENARIOS = [
     Scenario("COPIES_IN_ONE_RACK", started(s.in_one_rack), _RACKS, r"0\s+CLOSED"),
     Scenario("LEDGERS_IN_RECOVERY", started(s.with_a_ledger_in_recovery), "close these ledgers",
              r"0\s+IN_RECOVERY"),
-    Scenario("LEDGERS_SINGLE_REPLICA", started(s.with_a_single_replica), "with a larger write quorum",
+    Scenario("LEDGERS_SINGLE_REPLICA", started(s.with_a_single_replica), "import them with --new-ids",
              r"0\s+CLOSED"),
     Scenario("DATA_INCOMPLETE", started(reported(integrity="1 of 3 ledgers checked")),
              "wait until it has finished", injected=BRIEF),

@@ -23,7 +23,7 @@ from bkctl.cli.commands.generate.files import (
 )
 from bkctl.cli.commands.generate.unit_paths import ServicePaths, paths_of, quote_argument, quote_word
 from bkctl.cli.confirm import note
-from bkctl.cli.option_warnings import warn_ignored
+from bkctl.cli.option_warnings import reject_ignored
 from bkctl.cli.options import global_options
 from bkctl.cli.shared.bookie_options import ConfFile
 from bkctl.errors import BadInputError, BookieExitCode
@@ -225,7 +225,7 @@ def k8s(
     from bkctl.formats import service_uri
 
     for option in ("--context", "--conf", "--read-migrated"):
-        warn_ignored(option, "on the manifests; name the pods' metadata store with -u")
+        reject_ignored(option, "on the manifests, whose metadata store only -u names")
     uri = global_options().metadata_uri or _ZOOKEEPER
     if service_uri.parse(uri).driver not in (service_uri.Driver.ZOOKEEPER, service_uri.Driver.OXIA):
         raise BadInputError(f"pods on several machines cannot share {uri}; name ZooKeeper or Oxia with -u")
