@@ -68,7 +68,7 @@ class BookieSettings(SecuritySettings):
     """The metadata store: `zk+hierarchical://host:2181;host2:2181/ledgers`, or `sqlite:///path` for a cluster
     on one machine.
     """
-    zk_timeout_ms: int = _setting("zkTimeout", 10_000, low=1_000)
+    zk_timeout_ms: int = _setting("zkTimeout", 10_000, low=1_000, high=2**31 - 1)
     """The timeout of the metadata store session in ms. A bookie that is unresponsive for this long loses its
     registration. On Oxia, the default is 30000.
     """
@@ -207,12 +207,16 @@ class BookieSettings(SecuritySettings):
     return "unknown" until those are restored from other bookies.
     """
 
-    write_cache_mib: int | Auto[int] = _setting("dbStorage_writeCacheMaxSizeMb", Auto(2 * _ARENA_MIB), low=4)
+    write_cache_mib: int | Auto[int] = _setting(
+        "dbStorage_writeCacheMaxSizeMb", Auto(2 * _ARENA_MIB), low=4, high=1 << 24
+    )
     """The write cache in MiB, for all ledger directories together. `auto`: 24 per directory, more with a
     large `nettyMaxFrameSizeBytes`, and less with a small [memory budget](limits.md#the-memory-budget). It
     grows within that budget while a disk is behind.
     """
-    read_cache_mib: int | Auto[int] = _setting("dbStorage_readAheadCacheMaxSizeMb", Auto(64), low=1)
+    read_cache_mib: int | Auto[int] = _setting(
+        "dbStorage_readAheadCacheMaxSizeMb", Auto(64), low=1, high=1 << 24
+    )
     """The read cache in MiB, for all ledger directories together. `auto`: 64, or less with a small memory
     budget. It [grows](limits.md#the-read-cache) within that budget, to at most 512, if clients read
     the same entries repeatedly at random.

@@ -95,7 +95,7 @@ def with_a_deleted_segment(c: TroubledCluster) -> None:
     (c.root / "records").write_text("one\n")
     c.done("log bind")
     c.done(f"log write orders {c.root}/records --entry-per file")
-    c.done("ledger delete 0 --confirm 1")
+    c.done("ledger delete 0 --confirm 1 --accept-loss")
 
 
 # -- bookies and replicas ----------------------------------------------------------------------------
