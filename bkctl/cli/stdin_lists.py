@@ -12,7 +12,7 @@ from bkctl.errors import BadInputError
 _ADVICE = "give one on each line, as -o name prints them"
 _BLANKS = " \t\r\n"  # other white space may be part of a stream's name, or group the digits of a number
 _LINE_END = re.compile(r"\r\n?|\n")
-_COMMENT = re.compile(r"(?:^|[ \t])#.*", re.DOTALL)
+_COMMENT = re.compile(r"(?:^|[ \t])#(?!N/A|[A-Z/0]+[!?]).*", re.DOTALL)  # not a spreadsheet's #REF!
 _SPACED_COMMENT = re.compile(r"(?:^|[ \t])#[ \t].*", re.DOTALL)
 _HEADERS = ("BOOKIE", "BOOKIE ID", "bookie_id", "STREAM", "LEDGER", "LEDGER ID", "ledger_id")
 

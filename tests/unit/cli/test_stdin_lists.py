@@ -30,6 +30,12 @@ def test_a_table_or_a_grouped_number_is_rejected_with_its_line(text, line):
         parse_list(text, "stdin", parse_ledger_id)
 
 
+@pytest.mark.parametrize("cell", ["#N/A", "#REF!", "#DIV/0!", "#NAME?"])
+def test_the_error_of_a_spreadsheet_is_no_comment(cell):
+    with pytest.raises(BadInputError, match="is not a ledger id"):
+        parse_list(f"#2\n1\n{cell}\n", "stdin", parse_ledger_id)
+
+
 def test_a_header_is_no_name():
     with pytest.raises(BadInputError, match="header of a table"):
         parse_list("BOOKIE\nb1:3181\n", "stdin", str)
