@@ -37,8 +37,11 @@ from bkctl.quorum.actions import (
 )
 from bkctl.quorum.missing_replicas import MissingReplicas
 from bkctl.quorum.recovery import LedgerRecovery, RecoveryState
+from bkctl.quorum.recovery_read import Dispute
 from bkctl.runtime import running_time
+from bkctl.runtime.tasks import map_concurrently
 from bkctl.types import INVALID_ENTRY_ID, BookieId, BookieIndex, EntryId, LedgerId, LedgerMetadata, Versioned
+from bkctl.wire.events import Contents
 
 ATTEMPTS_MAX = 10  # a recovery restarts if the ledger's segments change while it runs
 _LAGGING_CHECK_S = 0.01
@@ -129,8 +132,10 @@ class RecoveryRun:
         Raises:
             BkctlError: The recovery failed. The ledger may be left IN_RECOVERY, and retrying is safe.
         """
+        replicas_differ = False
         for _ in range(ATTEMPTS_MAX):
-            outcome, machine = await self._attempt(metadata)
+            dispute = Dispute(await self._are_immutable(metadata.value)) if replicas_differ else None
+            outcome, machine = await self._attempt(metadata, dispute)
             if isinstance(outcome, RecoveryAborted):
                 raise outcome.error
             if isinstance(outcome, RecoveryDone):
@@ -141,12 +146,33 @@ class RecoveryRun:
                     machine.lac_by_bookie,
                     machine.entries_rewritten,
                 )
-            log.info("ledger %d: its segments changed, recovering again", self._ledger_id)
+            if machine.replicas_differ:
+                replicas_differ = True
+                log.warning(
+                    "ledger %d has entries of a second writer, so its recovery compares all replicas; check"
+                    " whether the metadata store has gone back in time",
+                    self._ledger_id,
+                )
+            else:
+                log.info("ledger %d: its segments changed, recovering again", self._ledger_id)
             metadata = outcome.current
         raise LedgerRecoveryError(f"ledger {self._ledger_id}: its segments keep changing")
 
+    async def _are_immutable(self, metadata: LedgerMetadata) -> bool:
+        """Return whether the bookies of the last ensemble compare identities, and hence also entries."""
+
+        async def compares(bookie_id: BookieId) -> bool:
+            try:
+                channel = self._pool.channel(bookie_id, recovery=True)
+                contents = await channel.contents(self._ledger_id, identity_of(metadata), evict=False)
+            except BookKeeperError:
+                return False
+            return contents is Contents.OWN
+
+        return all(await map_concurrently(compares, metadata.last_segment.ensemble, metadata.ensemble_size))
+
     async def _attempt(
-        self, metadata: Versioned[LedgerMetadata]
+        self, metadata: Versioned[LedgerMetadata], dispute: Dispute | None
     ) -> tuple[RecoveryDone | RecoveryAborted | RecoveryOutdated, LedgerRecovery]:
         self._machine = machine = LedgerRecovery(
             self._ledger_id,
@@ -154,6 +180,7 @@ class RecoveryRun:
             self._digester,
             fence_only=self._fence_only,
             window_entries=self._settings.recovery_window_entries,
+            dispute=dispute,
         )
         self._outcome: asyncio.Future[RecoveryDone | RecoveryAborted | RecoveryOutdated] = (
             asyncio.get_running_loop().create_future()
@@ -181,6 +208,8 @@ class RecoveryRun:
             self._perform(machine.start)
             if isinstance(outcome := await self._outcome, RecoveryDone):
                 await self._await_replicas(started_s)
+            elif machine.replicas_differ:
+                await self._await_responses()
             return outcome, machine
         finally:
             await self._actions.cancel()
@@ -210,6 +239,13 @@ class RecoveryRun:
         ):
             await asyncio.sleep(_LAGGING_CHECK_S)
 
+    async def _await_responses(self) -> None:
+        """Wait for the responses to abandoned rewrites, which the next attempt would take for its own."""
+        machine, clock = self._machine, asyncio.get_running_loop().time
+        deadline_s = clock() + self._settings.add_timeout_ms / 1000
+        while machine.behind(machine.admitted) and clock() < deadline_s:
+            await asyncio.sleep(_LAGGING_CHECK_S)
+
     # -- add responses (AddSink) -----------------------------------------------------------------
 
     def adds_stored(self, bookie_id: BookieId, first_entry_id: int, last_entry_id: int) -> None:
@@ -222,6 +258,8 @@ class RecoveryRun:
     def add_failed(self, bookie_id: BookieId, entry_id: int, error: BookKeeperError) -> None:
         """Handle a recovery add that a bookie has rejected. Only the bookie's channel calls this."""
         self._perform(self._machine.failed, bookie_id, entry_id, error)
+        if self._machine.replicas_differ:  # see `_await_responses`
+            self._machine.stored(bookie_id, entry_id, entry_id)
 
     def channel_lost(self, bookie_id: BookieId, error: BookKeeperError) -> None:
         """Handle a lost connection or a timeout. This is internal to the client."""
@@ -247,7 +285,7 @@ class RecoveryRun:
         """Read from the other replicas if an entry's only source is late, unless the link is the cause."""
         machine, now_s = self._machine, asyncio.get_running_loop().time()
         oldest_s: dict[BookieIndex, float] = {}
-        for entry_id, index in machine.sole_sources().items():
+        for entry_id, index in (*machine.comparisons, *machine.sole_sources().items()):
             oldest_s.setdefault(index, self._reads_sent_s.get((index, entry_id), now_s))
         actions: list[Action] = []
         for index, sent_s in oldest_s.items():

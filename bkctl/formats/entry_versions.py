@@ -13,6 +13,7 @@ from bkctl.formats.entry import (
     keyless_digests,
     read_header,
 )
+from bkctl.types import DigestType
 
 
 def is_version_of(stored: bytes, added: bytes, digester: Digester | None = None) -> bool:
@@ -26,15 +27,15 @@ def is_version_of(stored: bytes, added: bytes, digester: Digester | None = None)
     if digester is not None:
         if not _is_intact(added, digester):
             return False
-        return not _is_intact(stored, digester) or _has_same_content(stored, added, digester.digest_bytes)
+        return not _is_intact(stored, digester) or has_same_content(stored, added, digester.digest_bytes)
     stored_type, added_type = keyless_digests([stored, added])
     if added_type is None:
-        return stored_type is None and _has_same_content(stored, added, 0)
+        return stored_type is None and has_same_content(stored, added, 0)
     digest_bytes = DIGEST_BYTES[added_type]
     digest = slice(HEADER_BYTES, HEADER_BYTES + digest_bytes)
     if stored_type is None and stored[digest] == added[digest]:
         return True  # the stored digest was computed from the added bytes
-    return _has_same_content(stored, added, digest_bytes)
+    return has_same_content(stored, added, digest_bytes)
 
 
 def is_intact_version_of(stored: bytes, added: bytes, digester: Digester | None = None) -> bool | None:
@@ -43,16 +44,24 @@ def is_intact_version_of(stored: bytes, added: bytes, digester: Digester | None 
         return True
     if digester is not None:
         are_intact = _is_intact(stored, digester) and _is_intact(added, digester)
-        return are_intact and _has_same_content(stored, added, digester.digest_bytes)
+        return are_intact and has_same_content(stored, added, digester.digest_bytes)
     stored_type, added_type = keyless_digests([stored, added])
     if stored_type != added_type:
         return False
     if added_type is None:
         return None
-    return _has_same_content(stored, added, DIGEST_BYTES[added_type])
+    return has_same_content(stored, added, DIGEST_BYTES[added_type])
 
 
-def _has_same_content(stored: bytes, added: bytes, digest_bytes: int) -> bool:
+def may_be_version_with_mac(stored: bytes, added: bytes) -> bool:
+    """Return whether both are versions of one entry, provided that their ledger has MACs."""
+    return has_same_content(stored, added, DIGEST_BYTES[DigestType.MAC]) and keyless_digests([added]) == [
+        None
+    ]
+
+
+def has_same_content(stored: bytes, added: bytes, digest_bytes: int) -> bool:
+    """Return whether two entries differ at most in their LAC and digest."""
     payload = slice(HEADER_BYTES + digest_bytes, None)
     return (
         len(stored) == len(added)

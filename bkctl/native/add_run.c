@@ -11,7 +11,6 @@ enum {
     V2_KEY_AT = 8, /* after the length and the packet header */
     V2_FRAME_BYTES_MIN = V2_KEY_AT + KEY_BYTES + ENTRY_HEADER_BYTES, /* the minimum in any version */
     V2_RESPONSE_BYTES = 28, /* length 4 | packet header 4 | result code 4 | ledger id 8 | entry id 8 */
-    V2_RECOVERY_ADD = 2, /* in the last byte of the packet header */
     V3_RESPONSE_BYTES_MAX = 56,
     V3_FIRST_BYTE = 0x0A,
     LARGE_ENTRY_BYTES = 1 << 10,
@@ -312,7 +311,6 @@ static Py_ssize_t process_frames(const Run *run, const unsigned char *in, Py_ssi
     Add add = {0};
     Py_ssize_t count = 0;
     size_t frame_bytes;
-    int is_recovery = run->header && run->header[3] & V2_RECOVERY_ADD;
     LargeCopies deferred;
     deferred.count = 0;
     deferred.size_bytes = 0;
@@ -324,12 +322,10 @@ static Py_ssize_t process_frames(const Run *run, const unsigned char *in, Py_ssi
         Ledger *ledger = find_ledger(run, &ledgers, &add);
         if (!ledger)
             break;
-        /* Either comparison suffices, unless a lack of memory has kept an earlier run from updating `last_entry`. */
-        int is_new = entry_id > ledger->last_entry_id && entry_id > ledger->state->highest_entry_id;
-        if (entry_id > ledger->state->highest_entry_id)
-            ledger->state->highest_entry_id = entry_id;
-        else if (!is_recovery)
+        if (entry_id <= ledger->state->highest_entry_id)
             break; /* it may replace an entry */
+        ledger->state->highest_entry_id = entry_id;
+        int is_new = entry_id > ledger->last_entry_id;
         ledger->state->added_ns = run->first_ledger->added_ns;
         copy_entry(&deferred, (unsigned char *)arena->buf + *used, &add);
         if ((is_new ? index_new_record : index_record)(index, add.entry, *used) < 0)

@@ -120,7 +120,7 @@ class RecoveryDone:
 
 @dataclass(frozen=True, slots=True)
 class RecoveryOutdated:
-    """The ledger's segments changed during the recovery, which must restart from `current`."""
+    """The ledger's segments changed, or its replicas differ. The recovery must restart from `current`."""
 
     current: Versioned[LedgerMetadata]
 

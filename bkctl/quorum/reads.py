@@ -1,13 +1,11 @@
 """The state machines for reading entries: replica order, verification and failover.
 
 A SegmentRead reads entries of one segment, grouped by bookie. It verifies every entry, tries the next replica
-if one is missing, corrupt or slow, and succeeds or fails as a whole. A RecoveryRead determines whether an
-entry of an unclosed ledger may have been acknowledged.
+if one is missing, corrupt or slow, and succeeds or fails as a whole.
 
 Source: upstream ReadOpBase, PendingReadOp.
 """
 
-import enum
 from collections.abc import Collection, Sequence
 from functools import lru_cache
 from itertools import chain
@@ -238,52 +236,3 @@ def changed_ensemble(
     if ensemble == before.segment_at(first).ensemble or ensemble != now.segment_at(last).ensemble:
         return None
     return ensemble
-
-
-class Recoverable(enum.Enum):
-    """What the responses to a recovery read prove about an entry."""
-
-    PENDING = "pending"  # too few responses to decide
-    FOUND = "found"  # a replica has the entry, so it must be kept
-    ABSENT = "absent"  # no ack quorum can have the entry, so it was never acknowledged
-    UNKNOWN = "unknown"  # all replicas have responded, but the result is inconclusive
-
-
-class RecoveryRead:
-    """Collects the responses to a fencing read of one entry. "Unknown" never counts as "absent"."""
-
-    def __init__(self, schedule: RoundRobinSchedule, entry_id: EntryId) -> None:
-        self._entry_coverage = schedule.entry_coverage
-        self._unanswered = set(schedule.write_set(entry_id))
-        self._negatives = 0
-        self.requested: Sequence[BookieIndex] = ()  # the bookies to which the read was sent
-        self.body: bytes | None = None
-        self.error: BookKeeperError | None = None
-
-    def found(self, index: BookieIndex, body: bytes) -> None:
-        """Record that a replica has the entry with a valid digest."""
-        self._unanswered.discard(index)
-        if self.body is None:
-            self.body = body
-
-    def failed(self, index: BookieIndex, error: BookKeeperError) -> None:
-        """Record that a replica lacks the entry or failed to provide it."""
-        if index not in self._unanswered:
-            return  # each bookie counts once
-        self._unanswered.discard(index)
-        if isinstance(error, NEGATIVE):
-            self._negatives += 1
-        self.error = first_error(self.error, error)
-
-    @property
-    def exhausted(self) -> bool:
-        """Whether the whole write set has responded."""
-        return not self._unanswered
-
-    @property
-    def state(self) -> Recoverable:
-        if self.body is not None:
-            return Recoverable.FOUND
-        if self._negatives >= self._entry_coverage:
-            return Recoverable.ABSENT
-        return Recoverable.PENDING if self._unanswered else Recoverable.UNKNOWN

@@ -15,12 +15,16 @@ Invariants:
   one must not have exposed entries beyond that end to readers.
 - An "unknown" response never counts as "no such entry".
 - Entries are rewritten in order and without gaps, starting after the last add confirmed.
+- An entry is rewritten only if no ack quorum can have another version of it (`last_entries`,
+  `recovery_read`). If replicas differ, the recovery starts again with a `Dispute`. It then believes no LAC,
+  and rewrites the whole last segment to every bookie that has not failed, so that readers agree.
 - Any number of recoveries may run concurrently. Exactly one closes the ledger, and the others adopt its end.
 
 This module performs no I/O and reads no clock.
 
-Source: upstream LedgerRecoveryOp, with three differences:
+Source: upstream LedgerRecoveryOp, with these differences:
 
+- Replicas are compared.
 - Entries are read ahead of the adds, and from their whole write set at once unless the tail is large.
 - If a failed bookie has no replacement, the recovery continues while every write set keeps an ack quorum.
 - The length of the ledger is read from its last entry if that entry was not rewritten.
@@ -28,11 +32,13 @@ Source: upstream LedgerRecoveryOp, with three differences:
 
 import enum
 from collections.abc import Iterable, Mapping
+from copy import copy
 
 from bkctl.errors import (
     BkctlError,
     BookKeeperError,
     DigestMatchError,
+    LedgerFencedError,
     LedgerRecoveryError,
     NotEnoughBookiesError,
     UnauthorizedAccessError,
@@ -52,10 +58,12 @@ from bkctl.quorum.actions import (
 )
 from bkctl.quorum.ensemble import replace_bookies, with_ensemble
 from bkctl.quorum.lac import NEGATIVE, Coverage, LacCoverage
+from bkctl.quorum.last_entries import Comparison, LastEntries
 from bkctl.quorum.metadata_update import MetadataUpdate
 from bkctl.quorum.missing_replicas import MissingReplicas
 from bkctl.quorum.pending import PendingAdds
-from bkctl.quorum.reads import Recoverable, RecoveryRead, entry_ids_between
+from bkctl.quorum.reads import entry_ids_between
+from bkctl.quorum.recovery_read import Dispute, Recoverable, RecoveryRead
 from bkctl.quorum.recovery_tail import READS_MAX, RecoveryTail
 from bkctl.quorum.schedule import RoundRobinSchedule
 from bkctl.quorum.spans import Extent
@@ -95,7 +103,8 @@ class LedgerRecovery:
 
     The driver calls a method for each event, and executes the returned actions. `window_entries` limits the
     read-ahead. So does `window_bytes`, which the driver adapts to the network. `lac_by_bookie` and
-    `entries_rewritten` serve only for reporting.
+    `entries_rewritten` serve only for reporting. If `replicas_differ` is set, the next attempt needs a
+    `dispute`.
     """
 
     def __init__(
@@ -106,12 +115,15 @@ class LedgerRecovery:
         *,
         fence_only: bool = False,
         window_entries: int = WINDOW_ENTRIES,
+        dispute: Dispute | None = None,
     ) -> None:
         self.ledger_id = ledger_id
         self.state = RecoveryState.MARKING
         self.lac_by_bookie: dict[BookieId, EntryId | BookKeeperError] = {}
         self.entries_rewritten = 0
         self.window_bytes = REWRITE_BYTES_MAX
+        self.replicas_differ = False
+        self._dispute = dispute
         self._digester = digester
         self._fence_only = fence_only
         self._window_entries = window_entries
@@ -127,6 +139,7 @@ class LedgerRecovery:
         self._reads: dict[EntryId, RecoveryRead] = {}  # in flight
         self._unrequested = EntryId(0)  # the next entry to read in order
         self._last_entries: dict[BookieIndex, Extent] = {}
+        self._compared = LastEntries(self._schedule, EntryId(0), 0)  # replaced when the fencing starts
         self._tail = RecoveryTail(INVALID_ENTRY_ID, {})  # replaced when the fencing is complete
         self._segments: tuple[Segment, ...] = metadata.value.segments  # with the replacements
         self._pending: PendingAdds | None = None  # the rewritten entries, from REWRITING on
@@ -157,7 +170,9 @@ class LedgerRecovery:
         self.state = RecoveryState.FENCING
         self._segments = self.metadata.segments
         ensemble = self.metadata.last_segment.ensemble
-        self._lacks_from = dict.fromkeys(ensemble, int(self.metadata.last_segment.first_entry_id))
+        first_entry_id = self.metadata.last_segment.first_entry_id
+        self._compared = LastEntries(self._schedule, first_entry_id, self._digester.digest_bytes)
+        self._lacks_from = dict.fromkeys(ensemble, int(first_entry_id))
         self._last_entry_unknown = set(ensemble)
         return [FenceBookie(BookieIndex(index), bookie_id) for index, bookie_id in enumerate(ensemble)]
 
@@ -168,11 +183,18 @@ class LedgerRecovery:
         bookie_id = self.metadata.last_segment.ensemble[index]
         lac = self._lac_of(bookie_id, response)
         self.lac_by_bookie.setdefault(bookie_id, lac)
-        if not isinstance(response, BookKeeperError) and not isinstance(lac, BookKeeperError):
-            self._last_entries[index] = last = _extent_of(response)
-            self._tail.record_source(index, last.entry_id)
+        comparisons: list[Comparison] = []
+        if not isinstance(lac, BookKeeperError) and self._dispute is None and not self._fence_only:
+            body = None if isinstance(response, BookKeeperError) else response
+            rewritten = range(self._frozen_lac + 1, self._frozen_lac + 1 + self.entries_rewritten)
+            comparisons = self._compared.record_last(index, body, rewritten)
+            if self._compared.differ:
+                return self._restart_with_dispute()
+            if body is not None:
+                self._last_entries[index] = last = _extent_of(body)
+                self._tail.record_source(index, last.entry_id)
         if self.state is not RecoveryState.FENCING:
-            return []
+            return self._read_to_compare(comparisons) + self._take_entries()
         if isinstance(response, BookKeeperError):
             coverage = self._coverage.failed(index, response)
         else:  # the bookie has fenced the ledger, even if its last entry is corrupt
@@ -212,10 +234,16 @@ class LedgerRecovery:
         # segments are acknowledged (upstream issue 2615).
         before_last = self.metadata.last_segment.first_entry_id - 1
         self._frozen_lac = EntryId(max(self._coverage.last_add_confirmed, before_last))
+        if self._dispute is not None:
+            self._frozen_lac = EntryId(before_last)
         self._pending = PendingAdds(self._schedule, self.ensemble, self._frozen_lac, self._digester)
         self._tail = RecoveryTail(self._frozen_lac, self._last_entries)
         self._unrequested = EntryId(self._frozen_lac + 1)
-        return self._read_ahead()
+        return self._read_ahead() + self._read_to_compare(sorted(self._compared.awaited))
+
+    def _restart_with_dispute(self) -> list[Action]:
+        self.replicas_differ = True
+        return self._finish(RecoveryOutdated(self._metadata))
 
     # -- reading ---------------------------------------------------------------------------------
 
@@ -238,10 +266,17 @@ class LedgerRecovery:
         requests: list[tuple[EntryId, BookieIndex]] = []
         for entry_id in entry_ids:
             if entry_id not in self._reads:
-                self._reads[entry_id] = read = RecoveryRead(self._schedule, entry_id)
+                self._reads[entry_id] = read = RecoveryRead(
+                    self._schedule, entry_id, self._digester.digest_bytes
+                )
                 read.requested = self._tail.first_replicas(entry_id, self._schedule.write_set(entry_id))
                 requests += ((entry_id, index) for index in read.requested)
         return self._grouped(requests)
+
+    def _read_to_compare(self, comparisons: Iterable[Comparison]) -> list[Action]:
+        """Request the entries for `LastEntries`, unless their responses are due anyway."""
+        reads = self._reads
+        return self._grouped((e, i) for e, i in comparisons if e not in reads or not reads[e].awaits(i))
 
     def _grouped(self, requests: Iterable[tuple[EntryId, BookieIndex]]) -> list[Action]:
         wanted: dict[tuple[BookieIndex, BookieId], list[EntryId]] = {}
@@ -254,11 +289,22 @@ class LedgerRecovery:
         """Return the entries that are awaited from only one of their bookies, each with that bookie."""
         return {e: read.requested[0] for e, read in self._reads.items() if self._has_other_replicas(read)}
 
+    @property
+    def comparisons(self) -> list[Comparison]:
+        """The entries that are awaited for a comparison, each with its bookie. `bypass` gives them up."""
+        return sorted(self._compared.awaited)
+
     def _has_other_replicas(self, read: RecoveryRead) -> bool:
-        return read.body is None and len(read.requested) < self._schedule.write_quorum_size
+        if len(read.requested) == self._schedule.write_quorum_size:
+            return False
+        return read.body is None or not self._compared.is_trusted(read.requested[0])
 
     def bypass(self, index: BookieIndex) -> list[Action]:
         """Handle a failed or slow bookie, by requesting what is awaited from it alone from all others."""
+        self._compared.awaited -= {each for each in self._compared.awaited if each[1] == index}
+        return self._ask_others(index) + self._take_entries()
+
+    def _ask_others(self, index: BookieIndex) -> list[Action]:
         self._tail.avoid(index)
         requests: list[tuple[EntryId, BookieIndex]] = []
         for entry_id, source in self.sole_sources().items():
@@ -271,43 +317,62 @@ class LedgerRecovery:
         self, index: BookieIndex, entry_id: EntryId, response: bytes | BookKeeperError
     ) -> list[Action]:
         """Handle a bookie's response for one entry of a ReadForRecovery."""
-        read = self._reads.get(entry_id)
-        if read is None:
+        read, is_compared = self._reads.get(entry_id), (entry_id, index) in self._compared.awaited
+        if (read is None and not is_compared) or self.state in (RecoveryState.CLOSING, RecoveryState.DONE):
             return []  # the entry is already rewritten, or lies beyond the end
         if isinstance(response, bytes):
             try:
                 self._digester.open_entry(response, self.ledger_id, entry_id)
             except DigestMatchError as error:
-                read.failed(index, error)
-            else:
-                # A bypassed bookie that is still the fastest was only delayed by the network.
-                if read.body is None and index in self._last_entries:
-                    self._tail.record_source(index, self._last_entries[index].entry_id)
-                read.found(index, response)
+                response = copy(error)  # a copy avoids a reference cycle through this frame
+        self._compared.compare(index, entry_id, response if isinstance(response, bytes) else None)
+        actions = [] if read is None else self._record(index, entry_id, read, response)
+        if self._dispute is None and (self._compared.differ or (read is not None and len(read.versions) > 1)):
+            return self._restart_with_dispute()
+        return actions + self._take_entries()
+
+    def _record(
+        self, index: BookieIndex, entry_id: EntryId, read: RecoveryRead, response: bytes | BookKeeperError
+    ) -> list[Action]:
+        """Record a verified entry or an error, and ask the other bookies if the only source has failed."""
+        if isinstance(response, bytes):
+            # A bypassed bookie that is still the fastest was only delayed by the network.
+            if read.body is None and index in self._last_entries and self._compared.is_trusted(index):
+                self._tail.record_source(index, self._last_entries[index].entry_id)
+            read.found(index, response)
         else:
             read.failed(index, response)
-        if self.state is RecoveryState.DRAINING:
-            return self._take_length(entry_id, read)
-        actions = self.bypass(index) if self._has_other_replicas(read) else []
-        if entry_id == self._tail.probe and read.state is not Recoverable.PENDING:
+        has_failed = read.body is None and self._has_other_replicas(read)
+        actions = self._ask_others(index) if has_failed else []
+        if entry_id == self._tail.probe and (read.body is not None or read.exhausted):
             is_accepted = self._tail.accept_probe(None if read.body is None else _extent_of(read.body))
             if not is_accepted and entry_id >= self._unrequested:
                 del self._reads[entry_id]  # it is read again in its turn, so that probes do not accumulate
-        return actions + self._take_entries()
+        return actions
 
     def _take_entries(self) -> list[Action]:
         """Rewrite the entries that exist, in order. Stop at the first one that was never acknowledged."""
-        assert self._pending is not None
+        if self._pending is None or self._compared.awaited:
+            return []
+        if self.state is RecoveryState.DRAINING:
+            return self._take_length()
         actions: list[Action] = []
         while self.state is RecoveryState.REWRITING:
             entry_id = EntryId(self._pending.last_pushed + 1)
-            read = self._reads.get(entry_id)
-            if read is None or read.state is Recoverable.PENDING:
+            if (read := self._reads.get(entry_id)) is None:
                 break
-            if read.state is Recoverable.UNKNOWN:
+            dispute = self._dispute
+            state = read.decide(self._compared.is_trusted) if dispute is None else read.vote(dispute)
+            if state is Recoverable.PENDING:
+                if read.body is not None and self._has_other_replicas(read):  # its source is not trusted
+                    actions += self._ask_others(read.requested[0])
+                break
+            if state is Recoverable.UNKNOWN:
                 assert read.error is not None
                 return self._abort(read.error)
-            if read.state is Recoverable.ABSENT:
+            if state is Recoverable.ABSENT:
+                if len(read.versions) < 2 and self._is_confirmed(entry_id):
+                    return self._abort_for_loss(entry_id, read)
                 return actions + self._end_found(EntryId(entry_id - 1))
             assert read.body is not None
             del self._reads[entry_id]
@@ -316,6 +381,16 @@ class LedgerRecovery:
             except BookKeeperError as error:
                 return self._abort(error)
         return actions + self._read_ahead()
+
+    def _is_confirmed(self, entry_id: EntryId) -> bool:
+        """Return whether a dispute has ignored a LAC that covers this entry, and that is not discredited."""
+        if self._dispute is None:
+            return False
+        lacs = map(self.lac_by_bookie.get, self.metadata.last_segment.ensemble)
+        return any(
+            isinstance(lac, int) and lac >= entry_id and index not in self._dispute.outvoted
+            for index, lac in enumerate(lacs)
+        )
 
     def _rewrite(self, entry_id: EntryId, body: bytes) -> list[Action]:
         assert self._pending is not None
@@ -351,14 +426,17 @@ class LedgerRecovery:
             return self._read([end])
         return self._advance()
 
-    def _take_length(self, entry_id: EntryId, read: RecoveryRead) -> list[Action]:
+    def _take_length(self) -> list[Action]:
         """Take the ledger's length from its last entry, once a bookie has returned that."""
-        if read.body is not None:
-            del self._reads[entry_id]
-            self._lengths[entry_id] = read_header(read.body).length
-            return self._advance()
-        if not read.exhausted:
-            return []
+        assert self._end is not None
+        if (read := self._reads.get(self._end)) is not None:
+            if read.body is None:
+                return self._abort_for_loss(self._end, read) if read.exhausted else []
+            del self._reads[self._end]
+            self._lengths[self._end] = read_header(read.body).length
+        return self._advance()
+
+    def _abort_for_loss(self, entry_id: EntryId, read: RecoveryRead) -> list[Action]:
         return self._abort(
             LedgerRecoveryError(f"ledger {self.ledger_id}: confirmed entry {entry_id} is lost: {read.error}")
         )
@@ -380,19 +458,28 @@ class LedgerRecovery:
         assert self._pending is not None
         if self._replacing or self.state not in (RecoveryState.REWRITING, RecoveryState.DRAINING):
             return []
-        self._pending.drain()
+        self._pending.drain(None if self._dispute is None else self._stored_by_all())
         if self.state is RecoveryState.REWRITING:
             return self._read_ahead()
-        if self._end not in self._lengths or self._pending.acked < self._pending.last_pushed:
+        is_drained = self._pending.acked == self._pending.last_pushed and not self._compared.awaited
+        if self._end not in self._lengths or not is_drained:
             return []
         assert self._pending.acked == self._end
         self.state = RecoveryState.CLOSING
         return self._write(MetadataUpdate(self._metadata, self._as_closed))
 
+    def _stored_by_all(self) -> EntryId:
+        """Return the entry up to which all bookies that have not failed have stored the rewrites."""
+        assert self._pending is not None
+        marks = zip(self.ensemble, self._pending.stored_below, strict=True)
+        return EntryId(min(mark for bookie_id, mark in marks if bookie_id not in self._excluded) - 1)
+
     def failed(self, bookie_id: BookieId, entry_id: int, error: BookKeeperError) -> list[Action]:
         """Handle a rewrite that a bookie rejected, or whose outcome on that bookie is unknown."""
         if self._pending is None or self.state not in (RecoveryState.REWRITING, RecoveryState.DRAINING):
             return []
+        if isinstance(error, LedgerFencedError) and self._dispute is None:  # it has another version
+            return self._restart_with_dispute()
         index = self._pending.index_of.get(bookie_id)
         if index is None or self._replacing.get(index) == bookie_id or bookie_id in self._excluded:
             return []
@@ -510,6 +597,8 @@ class LedgerRecovery:
         self._pending.stop_waiting(self._pending.index_of.values())
         for bookie_id, first_entry_id in self._lacks_from.items():
             owed.add(bookie_id, first_entry_id, self._frozen_lac + 1)
+        for index in () if self._dispute is None else sorted(self._dispute.outvoted):  # in earlier segments
+            owed.add(self.metadata.last_segment.ensemble[index], 0, self._frozen_lac + 1)
         owed.last_entry_unknown = dict.fromkeys(self._last_entry_unknown, self._frozen_lac)
         owed.update_metadata(self._metadata)
         return owed

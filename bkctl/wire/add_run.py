@@ -17,7 +17,7 @@ from bkctl.formats import request_v3 as v3
 from bkctl.formats.entry import HEADER
 from bkctl.formats.frame import LENGTH_BYTES, V3_FIRST_BYTE
 from bkctl.formats.index import entry_key
-from bkctl.formats.request_v2 import MASTER_KEY_BYTES, RECOVERY_ADD
+from bkctl.formats.request_v2 import MASTER_KEY_BYTES
 from bkctl.formats.result_code import ResultCode
 from bkctl.native import loop
 from bkctl.native.extension import NEIGHBOURS
@@ -118,7 +118,7 @@ def take_add_run[L: LedgerState](
     - does not fit into the arena;
     - belongs to a ledger that is not in `ledgers`, is not ready for the master key, is `watched`, or uses a
       different journal (ledger id modulo `journals`);
-    - is a normal add, and may replace an entry because it does not raise the ledger's `highest_entry_id`.
+    - may replace an entry because it does not raise the ledger's `highest_entry_id`.
 
     The caller handles that frame. If it is the first one, the run is empty. `last_entry` is updated with the
     highest entry id of each ledger, and each ledger gets the `added_ns` of the first.
@@ -130,7 +130,7 @@ def take_add_run[L: LedgerState](
     first_frame = first_add(buffer, position)
     if first_frame is None:
         return position, used, 0, b"", []
-    _, flags, first_key, first_id, _ = first_frame
+    _, _, first_key, first_id, _ = first_frame
     view, responses = memoryview(buffer), []
     raised: dict[int, L] = {}
     for master_key, ledger_id, entry_id, lac, entry_start, entry_end, response in _adds(
@@ -146,10 +146,9 @@ def take_add_run[L: LedgerState](
             if other is None or other.watched or not other.ready_for(master_key):
                 break
             ledger = other
-        if entry_id > ledger.highest_entry_id:
-            ledger.highest_entry_id = entry_id
-        elif not flags & RECOVERY_ADD:
+        if entry_id <= ledger.highest_entry_id:
             break
+        ledger.highest_entry_id = entry_id
         ledger.added_ns = first.added_ns
         _SIZE.pack_into(arena, used, entry_end - entry_start)
         arena[used + _SIZE.size : record_end] = view[entry_start:entry_end]

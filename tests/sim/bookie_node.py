@@ -53,12 +53,14 @@ from bkctl.storage.read_cache import ReadCache
 from bkctl.storage.replay_overflow import ReplayOverflow
 from bkctl.storage.write_cache import WriteCache
 from bkctl.types import BookieId, LedgerId, LedgerMetadata, Versioned
+from tests.sim.second_writer import SimLookup
 from tests.sim.storage_node import InlineExecutor
 from tests.sim.world import MS, World
 from tests.support.embedded_bookie import WITHOUT_HISTORY
 
 if TYPE_CHECKING:
     from bkctl.server.requests.connection import Connection
+    from tests.sim.cluster import Cluster
     from tests.sim.metadata_node import MetadataNode
 
 _CACHE_BYTES = 128 << 10
@@ -201,9 +203,9 @@ class _HookedBookie(Bookie):
 
     node: "BookieNode"
 
-    def store_run(self, peer: Any, descriptor: Any, buffer: bytearray, position: int, end: int) -> Any:
+    def store_run(self, peer: Any, descriptor: Any, buffer: bytearray, position: int, *rest: Any) -> Any:
         recovery = int.from_bytes(buffer[position + 6 : position + 8]) & RECOVERY_ADD
-        taken, size_bytes = super().store_run(peer, descriptor, buffer, position, end)
+        taken, size_bytes = super().store_run(peer, descriptor, buffer, position, *rest)
         if taken > position:
             self._taken(bool(recovery), [entry_id for entry_id, _ in entries_in(buffer[position:taken])])
         return taken, size_bytes
@@ -268,6 +270,7 @@ class BookieNode:
         self.sync_us_max = sync_us_max
         self.check_first_adds = check_first_adds
         self.metadata: MetadataNode  # set by the cluster
+        self.cluster: Cluster  # likewise
         self.read_only = False
         self.registered = True  # has a session with the metadata store
         self.up = True
@@ -316,7 +319,7 @@ class BookieNode:
             fence_check=FenceCheck(self._look_up, held_bytes_max=_QUEUED_BYTES_MAX)
             if self.check_first_adds
             else None,
-            **WITHOUT_HISTORY,
+            **WITHOUT_HISTORY | {"overwrite_lookup": SimLookup(self)},
         )
         bookie.node = self
         if self.check_first_adds:

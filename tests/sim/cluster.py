@@ -24,6 +24,7 @@ from tests.sim.network import Conditions, Network
 from tests.sim.object_carrier import ObjectCarrier
 from tests.sim.oracle import Oracle
 from tests.sim.registrations import Registrations
+from tests.sim.second_writer import SecondWriter
 from tests.sim.world import MS, World
 
 if TYPE_CHECKING:
@@ -63,6 +64,7 @@ class Settings:
     window_entries: int = 4  # the read-ahead of a recovery
     payload_bytes_max: int = 20
     check_first_adds: bool = False  # a bookie setting; the protocol is safe without it
+    apache_bookies: bool = False  # they let a recovery add replace any entry
     conditions: Conditions = field(default_factory=Conditions)
     fault_rates: FaultRates = field(default_factory=FaultRates)
     sync_us_max: int = 3 * MS
@@ -119,7 +121,8 @@ class Cluster:
             world, LEDGER_ID, metadata, settings.fault_rates, self.oracle.metadata_changed
         )
         for node in self.bookies.values():
-            node.metadata = self.metadata
+            node.metadata, node.cluster = self.metadata, self
+        self.second_writer = SecondWriter(self)
         self.registrations: Registrations | None = None  # until a program watches them
         self.calm = False  # see plan.Plan
         self.hook: Callable[[str], None] = lambda _name: None

@@ -43,6 +43,8 @@ SHAPES = (
 _AUTORECOVERY, _AUTORECOVERY_SHARE = "autorecovery", 0.1
 # The share of all seeds with faults of addresses and connections, which have an effect only in modes B and C.
 _MOVING, _MOVING_SHARE = "moving bookies", 0.25
+# The share of all seeds with a second writer. They have no autorecovery, which copies from any replica.
+_SECOND_WRITER, _SECOND_WRITER_SHARE = "second writer", 0.05
 
 Profile = Callable[[random.Random, Plan], None]
 
@@ -50,10 +52,12 @@ Profile = Callable[[random.Random, Plan], None]
 def plan_of(seed: int, profile: str | None = None) -> Plan:
     """Generate the plan of `seed`. Without `profile`, the seed selects one."""
     rng, autorecovery_rng = random.Random(f"{seed}/plan"), random.Random(f"{seed}/mending")
-    names = [name for name in PROFILES if name not in (_AUTORECOVERY, _MOVING)]
+    names = [name for name in PROFILES if name not in (_AUTORECOVERY, _MOVING, _SECOND_WRITER)]
     name = profile or rng.choices(names, [4 if name == "generic" else 1 for name in names])[0]
     if profile is None and autorecovery_rng.random() < _AUTORECOVERY_SHARE:
         name = _AUTORECOVERY
+    if profile is None and random.Random(f"{seed}/second writer").random() < _SECOND_WRITER_SHARE:
+        name = _SECOND_WRITER
     size = rng.choice(SHAPES)
     plan = Plan(seed, Shape(*size, bookies=size[0] + rng.randint(1, 3)), profile=name)
     _base(rng, plan)
@@ -65,7 +69,9 @@ def plan_of(seed: int, profile: str | None = None) -> Plan:
     moving_rng = random.Random(f"{seed}/moving")
     if name != "calm" and moving_rng.random() < _MOVING_SHARE:
         _move_bookies(moving_rng, plan)
-    if name == _AUTORECOVERY or (name != "calm" and autorecovery_rng.random() < _AUTORECOVERY_SHARE):
+    if name == _AUTORECOVERY or (
+        name not in ("calm", _SECOND_WRITER) and autorecovery_rng.random() < _AUTORECOVERY_SHARE
+    ):
         _add_autorecovery(autorecovery_rng, plan)
     plan.acts.sort(key=lambda act: act.at_us)
     return plan
@@ -417,6 +423,38 @@ def _missed_entries(rng: random.Random, plan: Plan) -> None:
         rng.choice((_deferred, _advanced))(rng, plan)
 
 
+def _second_writer(rng: random.Random, plan: Plan) -> None:
+    """A bookie misses the writer's entries, gets those of a second writer, and may respond first."""
+    size = rng.choice(
+        ((3, 3, 2), (3, 3, 2), (3, 3, 2), (5, 3, 2), (5, 5, 3), (4, 4, 2), (3, 3, 3), (2, 2, 2))
+    )
+    plan.shape = Shape(*size, bookies=size[0] + rng.choice((0, 0, 2)))
+    plan.ensemble = tuple(BookieId(f"b{number}") for number in range(size[0]))
+    settings, bookie, at = plan.settings, rng.choice(plan.ensemble), moment(rng, 0.3, 0.9)
+    settings.apache_bookies = rng.random() < 0.3
+    settings.window_entries = rng.choice((2, 10, 1024))
+    plan.acts = [act for act in plan.acts if act.verb != "close"]
+    plan.acts += [Act(0, "cut", ("writer", bookie)), Act(MS, "add", (str(rng.choice((1, 3, 12))),))]
+    if rng.random() < 0.8:
+        settings.request_timeout_us = 1000 * MS  # so that the writer keeps the bookie
+    if rng.random() < 0.8:
+        plan.acts.append(Act(at - rng.randint(0, 5 * MS), "kill", ("writer",)))
+    count = str(rng.choice((1, 3, 12, 30, 70)))
+    # A Java recovery copies the entries to the other bookies that lack them, which must be no ack quorum.
+    is_mixed = not settings.apache_bookies and size[1] < 2 * size[2] and rng.random() < 0.5
+    confirms = ("confirms",) if not is_mixed and rng.random() < 0.2 else ()
+    if confirms:  # a reader of the open ledger would believe that LAC
+        plan.acts = [act for act in plan.acts if act.verb not in ("read", "poll")]
+    plan.acts.append(Act(at, "second_writer", (bookie, count, *confirms)))
+    for number in range(rng.choice((1, 1, 2, 3))):
+        at += rng.randint(0, 60 * MS)
+        plan.acts.append(Act(at, "recover_java" if is_mixed and rng.random() < 0.7 else "recover"))
+        for slower in rng.sample(plan.ensemble, rng.randint(0, size[0] - 1)):
+            plan.acts.append(Act(0, "slow", (f"recoverer{number + 1}", slower, str(rng.choice((5, 15))))))
+    for _ in range(rng.choice((0, 0, 1, 3))):
+        rng.choice((crash, pause, cut, slow, lossy, metadata, full, kill_program))(rng, plan)
+
+
 def _autorecovery(rng: random.Random, plan: Plan) -> None:
     """Bookies fail one by one, temporarily or permanently, and autorecovery re-replicates their entries."""
     size = rng.choice(
@@ -503,4 +541,5 @@ PROFILES: dict[str, Profile] = {
     "calm": _calm,
     _AUTORECOVERY: _autorecovery,
     _MOVING: _moving,
+    _SECOND_WRITER: _second_writer,
 }

@@ -1,7 +1,8 @@
 """Known defects, reintroduced to prove that the simulator detects them.
 
 A name's prefix gives the origin: M for Apache BookKeeper (with its issue), R for re-replication, C for the
-client, A for autorecovery (see `autorecovery_mutants`), and S for defects that this simulator found.
+client, B for the bookie, A for autorecovery (see `autorecovery_mutants`), and S for defects that this
+simulator found.
 """
 
 import asyncio
@@ -24,12 +25,14 @@ from bkctl.quorum.actions import WriteMetadata
 from bkctl.quorum.add_pipeline import WriterState
 from bkctl.quorum.adds import LedgerAdds
 from bkctl.quorum.ensemble import with_ensemble
+from bkctl.quorum.last_entries import LastEntries
 from bkctl.quorum.metadata_update import MetadataUpdate
 from bkctl.quorum.pending import PendingAdds
-from bkctl.quorum.reads import RecoveryRead
 from bkctl.quorum.recovery import LedgerRecovery
+from bkctl.quorum.recovery_read import RecoveryRead
 from bkctl.quorum.schedule import RoundRobinSchedule
 from bkctl.server.admission.fence_check import ACCEPT_ALL, FenceCheck
+from bkctl.server.admission.overwrite_check import OverwriteCheck
 from bkctl.server.bookie import Bookie
 from bkctl.server.integrity.preboot_check import LossAction
 from bkctl.storage.tombstones import Tombstones
@@ -348,6 +351,22 @@ def _unknown_is_success() -> AbstractContextManager[None]:
     return patch.object(LedgerManager, "write", hopeful)
 
 
+def _recovery_adds_unchecked() -> AbstractContextManager[None]:
+    return edited(OverwriteCheck, "_complete_rewrite", ("add.entry_id > ledger.highest_entry_id", "True"))
+
+
+def _first_response_wins() -> AbstractContextManager[None]:
+    return patch.object(LastEntries, "record_last", lambda self, *_: self._empty.update(range(9)) or [])
+
+
+def _last_entries_unread() -> AbstractContextManager[None]:
+    return edited(LastEntries, "record_last", ("self._schedule.entry_coverage == 1", "True"))
+
+
+def _closes_before_repair() -> AbstractContextManager[None]:
+    return patch.object(LedgerRecovery, "_stored_by_all", lambda _self: None)
+
+
 MUTANTS = [
     Mutant("M01", "recovery reads without fence (2614)", _reads_without_fence, "lost fence", 4000),
     Mutant("M02", "no floor before the last segment (2615)", _no_floor, "wiped", 1000),
@@ -385,6 +404,12 @@ MUTANTS = [
     Mutant("C06", "an unknown write is treated as successful", _unknown_is_success, "silent metadata", 500),
     Mutant("C07", "missed entries are never resent", _replicas_never_sent, "missed entries", 200),
     Mutant("C08", "the fast path acknowledges during a change", _fast_path_while_changing, None, 1000),
+    Mutant("C09", "a recovery rewrites the first response", _first_response_wins, "second writer", 200),
+    Mutant("C10", "only equal last entries are compared", _last_entries_unread, "second writer", 200),
+    Mutant(
+        "C11", "a second writer's replica outlasts the close", _closes_before_repair, "second writer", 500
+    ),
+    Mutant("B01", "a recovery add replaces any entry", _recovery_adds_unchecked, "second writer", 500),
     Mutant("S01", "a force succeeds after the close", _force_behind_close, "deferred", 1000),
     Mutant("S02", "a deferred add outlives its bookie", _deferred_survives_loss, "deferred", 2000),
     *OF_AUTORECOVERY,

@@ -1,4 +1,4 @@
-"""Checks the invariants I1 to I19, which docs/internals/invariants.md lists.
+"""Checks the invariants I1 to I19 and I27, which docs/internals/invariants.md lists.
 
 The oracle has a global view of the programs' results, the metadata store and the disks.
 """
@@ -179,6 +179,8 @@ class Oracle:
         assert lac <= limit, f"I5: a reader was given LAC {lac}; {limit} is the last readable entry"
 
     def entry_given(self, entry_id: int, payload: bytes) -> None:
+        if self._cluster.second_writer.is_excused(entry_id, payload):
+            return
         assert payload == self.payloads.get(entry_id), f"I2: entry {entry_id} is not what was written"
         assert self.read.setdefault(entry_id, payload) == payload, f"I2: entry {entry_id} read twice, unequal"
 
@@ -198,10 +200,14 @@ class Oracle:
             assert len(copies) + lost >= cluster.schedule.ack_quorum_size, (
                 f"I6: {len(copies)} durable replicas of entry {entry_id} on {named}"
             )
-            for body in copies:
-                payload = cluster.digester.open_entry(body, cluster.ledger_id, entry_id)
-                assert payload == self.payloads[entry_id], f"I2: a replica of entry {entry_id} differs"
-        if not self.advanced:  # there it follows the order of the adds
+            payloads = [cluster.digester.open_entry(body, cluster.ledger_id, entry_id) for body in copies]
+            own = [each for each in payloads if not cluster.second_writer.is_excused(entry_id, each)]
+            assert {*own} <= {self.payloads.get(entry_id)}, f"I2: a replica of entry {entry_id} differs"
+            assert entry_id > self.promised or len(own) + lost >= cluster.schedule.ack_quorum_size, (
+                f"I27: {len(own)} replicas of the acknowledged entry {entry_id} are left"
+            )
+        may_be_foreign = cluster.second_writer.payloads and not cluster.second_writer.is_exposed
+        if not self.advanced and not may_be_foreign:  # with chosen ids, it follows the order of the adds
             assert metadata.length == sum(len(self.payloads[e]) for e in range(end + 1)), "I10: the length"
         for entry_id in self.read:
             assert entry_id <= end, f"I2: a reader was given entry {entry_id}, after the end {end}"

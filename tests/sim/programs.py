@@ -32,7 +32,7 @@ from tests.sim.cluster import LEDGER_ID, PASSWORD, Cluster
 from tests.sim.event_loop import SimLoop
 from tests.sim.metadata_node import SimTree, store_of
 from tests.sim.oracle import describe_missing
-from tests.sim.watching import WatchedWriter, WatchedWriterAdv
+from tests.sim.watching import PARTIES, Parties, WatchedWriter, WatchedWriterAdv
 from tests.sim.world import MS
 
 _NEVER_MS = 1_000_000
@@ -324,8 +324,11 @@ class Writer(Program):
 class Recoverer(Program):
     timeout = "recoverer_timeout_us"
 
-    def __init__(self, cluster: Cluster, name: str, *, fence_only: bool = False) -> None:
+    def __init__(
+        self, cluster: Cluster, name: str, *, fence_only: bool = False, is_java: bool = False
+    ) -> None:
         super().__init__(cluster, name)
+        self.is_java = is_java
         self.fence_only = fence_only
         self.outcome: RecoveryReport | BkctlError | None = None
         self._denied = False  # whether a read got a negative response
@@ -335,6 +338,7 @@ class Recoverer(Program):
 
     async def _recover(self) -> None:
         recover = self.client.fence_ledger if self.fence_only else self.client.recover_ledger
+        PARTIES.set(Parties(self.is_java, self.cluster.settings.apache_bookies))
         try:
             self.outcome = await recover(LEDGER_ID, PASSWORD)
         except BkctlError as error:
@@ -354,6 +358,7 @@ class Recoverer(Program):
         self, machine: Any, before: Any, event: str, arguments: tuple[Any, ...], actions: list[Any]
     ) -> None:
         super().stepped(machine, before, event, arguments, actions)
+        self.cluster.second_writer.note_step(self, machine, before, event, arguments)
         if event == "start":
             self._first_sent_at.clear()  # it may be another attempt
             self.world.covered[f"cell recovery start Meta({machine.metadata.state.name})"] += 1

@@ -137,6 +137,12 @@ class Simulation:
     def do_recover(self) -> None:
         self.recoverers.append(Recoverer(self.cluster, f"recoverer{len(self.recoverers) + 1}"))
 
+    def do_recover_java(self) -> None:
+        self.recoverers.append(Recoverer(self.cluster, f"recoverer{len(self.recoverers) + 1}", is_java=True))
+
+    def do_second_writer(self, bookie: str, count: str, confirms: str = "") -> None:
+        self.cluster.second_writer.add(BookieId(bookie), int(count), confirms=bool(confirms))
+
     def do_fence(self) -> None:
         name = f"recoverer{len(self.recoverers) + 1}"
         self.recoverers.append(Recoverer(self.cluster, name, fence_only=True))

@@ -7,13 +7,14 @@ a transition.
 import asyncio
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
+from contextvars import ContextVar
 from functools import partial
-from typing import Any
+from typing import Any, NamedTuple
 from unittest.mock import patch
 
 from bkctl import native
 from bkctl.autorecovery.worker import replication_worker, space_budget
-from bkctl.client import bookkeeper, reader, writer
+from bkctl.client import bookkeeper, reader, recovery, writer
 from bkctl.client.read import dispatcher, ranges
 from bkctl.client.read.direct import DirectRead, DirectReader
 from bkctl.client.recovery import RecoveryRun
@@ -25,8 +26,10 @@ from bkctl.errors import BookKeeperError
 from bkctl.quorum.adds import LedgerAdds
 from bkctl.quorum.lac import NEGATIVE, Coverage, LacCoverage
 from bkctl.quorum.reads import Entry, Groups, SegmentRead, changed_ensemble
+from bkctl.quorum.recovery import LedgerRecovery
 from bkctl.types import INVALID_ENTRY_ID, BookieId, BookieIndex, EntryId
 from tests.sim.event_loop import SimLoop
+from tests.sim.second_writer import JavaRecovery
 from tests.sim.world import World
 
 
@@ -99,9 +102,27 @@ class WatchedWriterAdv(_Stepping, LedgerWriterAdv):
         return self._adds
 
 
+class Parties(NamedTuple):
+    """The implementations in one recovery."""
+
+    java_client: bool = False
+    apache_bookies: bool = False
+
+
+PARTIES = ContextVar("parties", default=Parties())  # noqa: B039  # a tuple is immutable
+
+
+def _recovery_machine(*arguments: Any, **named: Any) -> LedgerRecovery:
+    return (JavaRecovery if PARTIES.get().java_client else LedgerRecovery)(*arguments, **named)
+
+
 class _WatchedRecovery(_Stepping, RecoveryRun):
     def _machine_now(self) -> Any:
         return self._machine
+
+    async def _are_immutable(self, _metadata: Any) -> bool:
+        """The simulated bookies have no identities that would show this."""
+        return not PARTIES.get().apache_bookies
 
 
 class _WatchedRead(SegmentRead):
@@ -176,6 +197,7 @@ _WATCHED = (
     (space_budget, "random", _SeededRandom),
     (writer, "LedgerAdds", _WatchedAdds),
     (bookkeeper, "RecoveryRun", _WatchedRecovery),
+    (recovery, "LedgerRecovery", _recovery_machine),
     (
         channel,
         "note_stored",

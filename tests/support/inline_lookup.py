@@ -16,3 +16,6 @@ class InlineLookup:
 
     def read_store(self, _ledger_id, then):
         then(CurrentLedger())
+
+    def read_digest_type(self, _ledger_id, then):
+        then(None)

@@ -5,7 +5,8 @@ denials from a bookie that is gone, is in limbo or has a corrupt replica.
 
 The ledger then ends at the last entry that the remaining bookies have without a gap, and never before a known
 LAC. A corrupt entry that intact ones follow is not a gap: it stays inside the ledger as a lost entry.
-It also ends before an entry that may be left over from an earlier ledger with the same id.
+It also ends before an entry that may be left over from an earlier ledger with the same id, or whose
+replicas differ without a majority.
 """
 
 import asyncio
@@ -21,6 +22,7 @@ from bkctl.errors import DataUnknownError, DigestMatchError, ReadError
 from bkctl.formats.entry import Digester, read_header
 from bkctl.formats.entry_set import EntrySet, step_of
 from bkctl.quorum.lac import NEGATIVE, lac_of_response
+from bkctl.quorum.recovery_read import RecoveryRead
 from bkctl.quorum.schedule import RoundRobinSchedule
 from bkctl.replicas.fragments import segments_with_ends
 from bkctl.replicas.sources import SegmentReader
@@ -116,16 +118,19 @@ class LedgerEndFinder:
         deciding: Collection[BookieIndex],
         intact: EntrySet,
     ) -> int | None:
-        """Return the first of the `intact` entries that no bookie returns to a recovery, or None."""
-        schedule, key = RoundRobinSchedule.of(metadata), Digester.of(metadata).master_key
+        """Return the first of the `intact` entries that a recovery cannot choose a replica of, or None."""
+        schedule, digester = RoundRobinSchedule.of(metadata), Digester.of(metadata)
 
         async def if_left_over(entry_id: int) -> int | None:
+            read = RecoveryRead(schedule, EntryId(entry_id), digester.digest_bytes)
             for index in filter(deciding.__contains__, schedule.write_set(EntryId(entry_id))):
                 channel = self._client.pool.channel(metadata.last_segment.ensemble[index], recovery=True)
-                with suppress(*NEGATIVE, *_UNDECIDED):
-                    await channel.read_entry(ledger_id, entry_id, fence_key=key)
-                    return None
-            return entry_id
+                with suppress(DigestMatchError, *NEGATIVE, *_UNDECIDED):
+                    body = await channel.read_entry(ledger_id, entry_id, fence_key=digester.master_key)
+                    digester.open_entry(body, ledger_id, entry_id)
+                    read.found(index, body)
+            most, second, *_ = [*sorted((len(holders) for _, holders in read.versions), reverse=True), 0, 0]
+            return None if most > second else entry_id
 
         async with ConcurrentMap(if_left_over, intact, _READS_AT_ONCE) as results:
             async for leftover in results:

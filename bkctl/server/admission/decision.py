@@ -24,7 +24,7 @@ from bkctl.formats.journal import RECORD_BYTES_MAX
 from bkctl.formats.recovery_adds import RecoveryAdds
 from bkctl.server.admission.backpressure import Backpressure
 from bkctl.server.admission.fence_check import AddVerdict
-from bkctl.server.admission.overwrite_check import OverwriteCheck
+from bkctl.server.admission.overwrite_check import OverwriteCheck, is_vacant
 from bkctl.server.admission.redundant_adds import RedundantAdds
 from bkctl.server.life_cycle.table import Request
 from bkctl.server.life_cycle.tracker import LifeCycles
@@ -152,7 +152,7 @@ def _check_writer(bookie: BookieState, add: Add) -> Decision | None:
 
 def _check_later_events(add: Add, ledger: LedgerDescriptor) -> Decision | None:
     """Check what has happened while an add was held. It was accepted earlier, so any space will do."""
-    if not add.belongs_here and (error := check_fence(ledger, None)):
+    if not (add.recovery or add.belongs_here) and (error := check_fence(ledger, None)):
         return error
     has_space = ledger.directory.accepts_adds or ledger.directory.accepts_recovery_adds
     return None if has_space else WriteOnReadOnlyBookieError(READ_ONLY)
@@ -172,9 +172,11 @@ def _check_capacity(bookie: BookieState, add: Add, ledger: LedgerDescriptor) -> 
 
 def _check_overwrite(bookie: BookieState, add: Add, ledger: LedgerDescriptor) -> Decision | None:
     overwrites, peer = bookie.overwrites, add.peer
-    if add.recovery or peer is None:  # it may replace an entry, which a run would not report to the check
-        return Action.AWAIT_SPLIT if add.entry is None and ledger.watched else None
+    if peer is None:  # the bookie fetches only the replicas that it has found missing or corrupt
+        return None
     if add.entry is None:
+        if add.recovery:  # a run would not report a filled gap to the check
+            return None if not ledger.watched and is_vacant(ledger, add.entry_id) else Action.AWAIT_SPLIT
         may_replace = add.entry_id <= ledger.highest_entry_id
         return Action.AWAIT_SPLIT if may_replace or overwrites.is_watching(peer, ledger) else None
     if not overwrites.must_hold(peer, ledger, add.entry_id, add.entry):

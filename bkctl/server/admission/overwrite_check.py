@@ -1,4 +1,4 @@
-"""Keeps a normal add from replacing a stored entry with another payload.
+"""Keeps an add from replacing a stored entry with another payload.
 
 An add carries only a ledger's id and key, so a second writer with the same id looks like the first. A
 metadata store that has gone back in time creates such writers.
@@ -20,6 +20,11 @@ EFENCED ends a writer, whereas after EIO it would continue on other bookies. A c
 keep their order, and all those after a rejected conflict are conflicts too, because they would extend another
 writer's ledger. Other connections are not affected.
 
+A recovery add may carry a second writer's entry too, if the recovery has read it from a bookie that had
+missed the rightful one. The same table applies, and its third row repairs that bookie. The add is also
+accepted if the ledger does not place the entry on this bookie, whose entry is then no replica. EFENCED ends a
+Java recovery, which would otherwise replace the bookie. The later adds of that recovery are conflicts too.
+
 Source: none. Upstream stores whatever arrives last.
 """
 
@@ -34,12 +39,13 @@ from weakref import ref
 
 from bkctl.errors import BookKeeperError, LedgerFencedError, WriteError
 from bkctl.formats.entry import Digester, read_header
-from bkctl.formats.entry_versions import is_version_of
-from bkctl.formats.index import ENTRY_KEY_BYTES
+from bkctl.formats.entry_versions import is_version_of, may_be_version_with_mac
+from bkctl.formats.index import ENTRY_KEY_BYTES, entry_key
 from bkctl.formats.ledger_identity import identity_of, is_from_metadata, is_same, updated_identity
+from bkctl.quorum.schedule import RoundRobinSchedule
 from bkctl.server.peer import Peer
 from bkctl.storage.directory_storage import DirectoryStorage, LedgerDescriptor
-from bkctl.types import LedgerId, LedgerMetadata, MetadataState
+from bkctl.types import DigestType, LedgerId, LedgerMetadata, MetadataState
 
 log = logging.getLogger(__name__)
 
@@ -74,37 +80,47 @@ class Lookup(Protocol):
 
     def read_store(self, ledger_id: LedgerId, then: Callable[[CurrentLedger], None]) -> None: ...
 
-    def confirm(self, metadata: LedgerMetadata, entry: bytes, then: Callable[[bool], None]) -> None: ...
+    def read_digest_type(self, ledger_id: LedgerId, then: Callable[[DigestType | None], None]) -> None: ...
+
+    def confirm(
+        self, metadata: LedgerMetadata, entry: bytes, then: Callable[[bool], None], *, recovery: bool
+    ) -> None: ...
 
 
-def confirmations_needed(metadata: LedgerMetadata) -> int:
+def confirmations_needed(metadata: LedgerMetadata, *, recovery: bool) -> int:
     """Return how many other bookies must store an added entry for it to replace a different one.
 
     The remaining bookies are then no ack quorum, so the stored entry was never acknowledged in this ledger.
-    An ack quorum of 1 allows no such proof, and needs all other bookies.
+    An ack quorum of 1 allows no such proof. A recovery add may be the replica of any single bookie, so it
+    also needs a majority.
     """
-    return max(1, metadata.write_quorum_size - max(2, metadata.ack_quorum_size) + 1)
+    majority = metadata.write_quorum_size // 2 + 1
+    return max(RoundRobinSchedule.of(metadata).entry_coverage, majority if recovery else 1)
 
 
 @dataclass(slots=True)
 class HeldAdd:
-    """A normal add that has passed all other checks.
+    """An add that has passed all other checks.
 
     Attributes:
         store: Completes the add. Returns False if there is no capacity.
         reject: Fails the add.
+        recovery: Whether it is a recovery add.
         current: The store's response to a request that was sent after the add had arrived.
         differs_from: The stored entry that it conflicts with, in case a disk destroys that during the wait.
         has_asked_peers: Whether the other replicas were compared with the add.
+        is_confirmed: Whether they have shown that this recovery add may replace `differs_from`.
     """
 
     entry_id: int
     entry: bytes
     store: Callable[[], bool]
     reject: Callable[[BookKeeperError], None]
+    recovery: bool
     current: CurrentLedger | None = None
     differs_from: bytes | None = None
     has_asked_peers: bool = False
+    is_confirmed: bool = False
 
 
 @dataclass(slots=True)
@@ -120,6 +136,8 @@ class _Writer:
     is_rejected: bool = False
     reuses_id: bool = False
     expected_entry_id: int | None = None  # see `OverwriteCheck.suspect`
+    rejected_rewrite: int | None = None  # the entry whose recovery add was rejected, until the next attempt
+    has_macs: bool | None = None  # None until a recovery add has needed the ledger's digest type
 
 
 class OverwriteCheck:
@@ -150,11 +168,11 @@ class OverwriteCheck:
         self._writers: dict[LedgerDescriptor, dict[Peer, _Writer]] = {}
 
     def is_watching(self, peer: Peer, ledger: LedgerDescriptor) -> bool:
-        """Return whether all of the peer's normal adds to this ledger must be held."""
+        """Return whether all of the peer's adds to this ledger must be held."""
         return peer in self._writers.get(ledger, ())
 
     def must_hold(self, peer: Peer, ledger: LedgerDescriptor, entry_id: int, entry: bytes) -> bool:
-        """Return whether memory alone does not show that this normal add may be stored now."""
+        """Return whether memory alone does not show that this add may be stored now."""
         if ledger.watched and self.is_watching(peer, ledger):
             return True
         if entry_id > ledger.highest_entry_id:
@@ -228,7 +246,7 @@ class OverwriteCheck:
     def _remove_if_finished(self, writer: _Writer) -> None:
         ledger = writer.ledger
         has_verdict = writer.is_rejected or (writer.reuses_id and bool(ledger.leftovers))
-        has_verdict |= writer.expected_entry_id is not None
+        has_verdict |= writer.expected_entry_id is not None or writer.rejected_rewrite is not None
         if writer.adds or (has_verdict and not writer.peer.closed and is_in_service(ledger)):
             return
         writers = self._writers.get(ledger, {})
@@ -250,7 +268,8 @@ class OverwriteCheck:
             self._lookup.read_disk(ledger.directory, load, partial(self._on_last_entry_id, writer))
             return
         while writer.adds:
-            if not self._complete_first(writer, loaded):
+            complete = self._complete_rewrite if writer.adds[0].recovery else self._complete_first
+            if not complete(writer, loaded):
                 return
         self._remove_if_finished(writer)
 
@@ -265,14 +284,9 @@ class OverwriteCheck:
         replaces_leftover = writer.reuses_id and add.entry_id in ledger.leftovers
         conflicts = writer.is_rejected
         if not (conflicts or replaces_leftover) and add.entry_id <= ledger.highest_entry_id:
-            stored = ledger.directory.cached_entry(ledger.ledger_id, add.entry_id)
-            if stored is None and ledger.may_be_indexed(add.entry_id):
-                if add.entry_id not in loaded:
-                    self._load_entries(writer)
-                    return False
-                stored = loaded[add.entry_id] or add.differs_from
-            conflicts = stored is not None and not is_version_of(stored, add.entry, _digester(ledger, add))
-            add.differs_from = stored if conflicts else None
+            if not self._compare(writer, loaded):
+                return False
+            conflicts = add.differs_from is not None
         if conflicts and add.current is None:
             self._read_store(writer)
             return False
@@ -280,18 +294,82 @@ class OverwriteCheck:
             return False
         if conflicts:
             self._reject_conflict(writer)
-        elif add.store():
+        elif not self._store_first(writer):
+            return False
+        # A later event may have rejected the add, which then leaves the leftover in place.
+        elif ledger.leftovers and ledger.directory.cached_entry(ledger.ledger_id, add.entry_id) == add.entry:
+            ledger.directory.shrink_leftovers(ledger, add.entry_id, read_header(add.entry).lac)
+        return True
+
+    def _complete_rewrite(self, writer: _Writer, loaded: dict[int, bytes | None]) -> bool:
+        """Do as `_complete_first` does, for a recovery add."""
+        ledger, add = writer.ledger, writer.adds[0]
+        rejected = writer.rejected_rewrite
+        # Another recovery sends the rejected entry again, or knows that it is confirmed.
+        if rejected is not None and read_header(add.entry).lac < rejected < add.entry_id:
+            self._reject_rewrite(writer)
+            return True
+        writer.rejected_rewrite = None
+        if add.entry_id > ledger.highest_entry_id or add.entry_id in ledger.leftovers or add.is_confirmed:
+            return self._store_first(writer)
+        if not self._compare(writer, loaded):
+            return False
+        if add.differs_from is None:
+            return self._store_first(writer)
+        if may_be_version_with_mac(add.differs_from, add.entry):  # every recovery of such a ledger gets here
+            if writer.has_macs is None:
+                self._lookup.read_digest_type(
+                    LedgerId(ledger.ledger_id), partial(self._on_digest_type, writer)
+                )
+                return False
+            if writer.has_macs:
+                return self._store_first(writer)
+        if add.current is None:
+            self._read_store(writer)
+            return False
+        if _is_new_ledger(ledger, add.current):
+            return self._store_first(writer)
+        if add.current.metadata is not None and not add.has_asked_peers:
+            add.has_asked_peers = True
+            then = partial(self._on_rewrite_confirmation, writer)
+            self._lookup.confirm(add.current.metadata, add.entry, then, recovery=True)
+            return False
+        log.error(
+            "rejected a recovery add that differs from the stored entry %d of ledger %d; one of them comes"
+            " from a second writer, so check whether the metadata store has gone back in time",
+            add.entry_id,
+            ledger.ledger_id,
+        )
+        writer.rejected_rewrite = add.entry_id
+        self._reject_rewrite(writer)
+        return True
+
+    def _compare(self, writer: _Writer, loaded: dict[int, bytes | None]) -> bool:
+        """Set `differs_from` of the oldest add, or else start to load the stored entry and return False."""
+        ledger, add = writer.ledger, writer.adds[0]
+        stored = ledger.directory.cached_entry(ledger.ledger_id, add.entry_id)
+        if stored is None and ledger.may_be_indexed(add.entry_id):
+            if add.entry_id not in loaded:
+                self._load_entries(writer)
+                return False
+            stored = loaded[add.entry_id] or add.differs_from
+        conflicts = stored is not None and not is_version_of(stored, add.entry, _digester(ledger, add))
+        add.differs_from = stored if conflicts else None
+        return True
+
+    def _store_first(self, writer: _Writer) -> bool:
+        """Complete the oldest add, or else wait for capacity and return False."""
+        if is_complete := writer.adds[0].store():
             self._remove_first(writer)
-            # A later event may have rejected the add, which then leaves the leftover in place.
-            if (
-                ledger.leftovers
-                and ledger.directory.cached_entry(ledger.ledger_id, add.entry_id) == add.entry
-            ):
-                ledger.directory.shrink_leftovers(ledger, add.entry_id, read_header(add.entry).lac)
         else:
             self._when_capacity_available(partial(self._resume, writer, {}))
-            return False
-        return True
+        return is_complete
+
+    def _reject_rewrite(self, writer: _Writer) -> None:
+        self.conflicts += 1
+        message = f"ledger {writer.ledger.ledger_id} has another entry {writer.rejected_rewrite}"
+        writer.adds[0].reject(LedgerFencedError(message))
+        self._remove_first(writer)
 
     def _reject_conflict(self, writer: _Writer) -> None:
         ledger, add = writer.ledger, writer.adds[0]
@@ -368,16 +446,21 @@ class OverwriteCheck:
         ledger = writer.ledger
         for add in islice(writer.adds, count):
             add.current = current
-        if current.metadata is not None and not current.restored and is_in_service(ledger):
+        is_writer = not writer.adds[0].recovery
+        if is_writer and current.metadata is not None and not current.restored and is_in_service(ledger):
             identity = updated_identity(ledger.identity, identity_of(current.metadata))
             if is_from_metadata(ledger.identity) and identity != ledger.identity:
-                if not is_same(ledger.identity, identity):  # if they cannot tell, the conflict proves it
+                if _is_new_ledger(ledger, current):
                     ledger.directory.declare_leftovers(ledger, 0)
                 ledger.directory.set_identity(ledger, identity)
                 ledger.key_journaled = False  # so that the identity is durable with the next entry
             if writer.adds[0].entry_id in ledger.leftovers:
                 writer.is_rejected, writer.reuses_id = False, True
                 self.replace_writer(writer.peer, ledger)
+        self._resume(writer, {})
+
+    def _on_digest_type(self, writer: _Writer, digest_type: DigestType | None) -> None:
+        writer.has_macs = digest_type is DigestType.MAC
         self._resume(writer, {})
 
     def _ask_peers(self, writer: _Writer) -> bool:
@@ -387,7 +470,9 @@ class OverwriteCheck:
         if add.current.metadata is None or add.current.restored or add.has_asked_peers or writer.is_rejected:
             return False
         add.has_asked_peers = True
-        self._lookup.confirm(add.current.metadata, add.entry, partial(self._on_confirmation, writer))
+        self._lookup.confirm(
+            add.current.metadata, add.entry, partial(self._on_confirmation, writer), recovery=False
+        )
         return True
 
     def _on_confirmation(self, writer: _Writer, is_confirmed: bool) -> None:
@@ -397,10 +482,30 @@ class OverwriteCheck:
             writer.reuses_id = True
         self._resume(writer, {})
 
+    def _on_rewrite_confirmation(self, writer: _Writer, is_confirmed: bool) -> None:
+        writer.adds[0].is_confirmed = is_confirmed
+        self._resume(writer, {})
+
+
+def is_vacant(ledger: LedgerDescriptor, entry_id: int) -> bool:
+    """Return whether memory alone shows that the bookie does not store this entry."""
+    return entry_id > ledger.highest_entry_id or not (
+        ledger.may_be_indexed(entry_id)
+        or ledger.directory.is_unflushed(entry_key(ledger.ledger_id, entry_id))
+    )
+
 
 def is_in_service(ledger: LedgerDescriptor) -> bool:
     """Return whether the ledger has neither been deleted nor gone offline."""
     return not ledger.directory.offline and ledger.directory.ledgers.get(ledger.ledger_id) is ledger
+
+
+def _is_new_ledger(ledger: LedgerDescriptor, current: CurrentLedger) -> bool:
+    """Return whether a conflict shows that the stored entries belong to an earlier ledger with this id."""
+    if current.metadata is None or current.restored or not is_from_metadata(ledger.identity):
+        return False
+    identity = identity_of(current.metadata)  # if the two differ but cannot tell, the conflict proves it
+    return identity != ledger.identity and not is_same(ledger.identity, identity)
 
 
 def _digester(ledger: LedgerDescriptor, add: HeldAdd) -> Digester | None:

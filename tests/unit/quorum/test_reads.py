@@ -13,8 +13,6 @@ from bkctl.errors import (
 )
 from bkctl.formats.entry import Digester
 from bkctl.quorum.reads import (
-    Recoverable,
-    RecoveryRead,
     SegmentRead,
     changed_ensemble,
     entry_ids_between,
@@ -118,22 +116,6 @@ def test_the_most_informative_of_two_errors_is_reported(
 ) -> None:
     found = first_error(before, error)
     assert found is reported or type(found) is reported
-
-
-def test_a_recovery_read_is_decided_by_one_replica_or_by_enough_negatives() -> None:
-    schedule = RoundRobinSchedule(5, 3, 2)
-    found, absent, unknown = (RecoveryRead(schedule, EntryId(4)) for _ in range(3))
-    found.failed(BookieIndex(4), NONE)
-    found.found(I0, b"body")
-    assert (found.state, found.body) == (Recoverable.FOUND, b"body")
-    absent.failed(BookieIndex(4), NONE)
-    absent.failed(BookieIndex(4), NONE)
-    assert absent.state is Recoverable.PENDING
-    absent.failed(I1, NoSuchLedgerError("none"))
-    assert absent.state is Recoverable.ABSENT
-    for index in (4, 0, 1):
-        unknown.failed(BookieIndex(index), LOST if index else NONE)
-    assert (unknown.state, unknown.error) == (Recoverable.UNKNOWN, LOST)
 
 
 def test_the_new_ensemble_of_a_moved_range_is_found_if_it_has_only_one() -> None:

@@ -135,7 +135,7 @@ def test_reads_go_to_the_whole_write_set_and_ahead_within_the_window() -> None:
 
 @pytest.mark.fault("F75")
 def test_no_read_starts_while_large_rewrites_are_not_stored() -> None:
-    recovery = _reading()
+    recovery = _reading(last_entry_id=5)
     (body,), _ = pack_entries(DIGESTER, LEDGER_ID, 4, 3, 40, [bytes(REWRITE_BYTES_MAX)])
     assert not _of(_read(recovery, 4, body), ReadForRecovery)
     recovery.stored(A, 4, 4)

@@ -249,13 +249,12 @@ def test_a_run_stops_before_an_add_that_may_replace_an_entry(loops: Any, ids: tu
     assert found == [(5, 1), (3, None), (-1, None)]
 
 
-def test_an_entry_that_a_recovery_adds_twice_in_a_run_is_the_second_one(loops: Any) -> None:
+def test_a_run_ends_before_a_recovery_add_that_may_replace_an_entry(loops: Any) -> None:
     frames = [frame(7, 300 + n, 0, b"first", header=RECOVERY) for n in range(40)]
     again = frame(7, 310, 0, b"later" * 10, header=RECOVERY)
     run = take(loops, b"".join([*frames, again]))
     assert run.ledgers[7].highest_entry_id == 339
-    at = run.index[struct.pack(">qq", 7, 310)]
-    assert run.arena[at : run.used] == record(again)
+    assert run.end == sum(map(len, frames))
 
 
 @pytest.mark.parametrize("header", [0x01010006, 0x02010000])
@@ -397,7 +396,7 @@ def test_both_forms_do_the_same_with_odd_and_broken_input(seed: int) -> None:
         assert found[0] == found[1], (seed, number)
 
 
-@pytest.mark.parametrize("header", [HEADER, RECOVERY], ids=["striped", "repeated"])
+@pytest.mark.parametrize("header", [HEADER, RECOVERY], ids=["normal", "recovery"])
 @pytest.mark.parametrize("count", [3, 255, 256, 700])
 def test_a_run_of_many_interleaved_ledgers_agrees_with_a_model(loops: Any, count: int, header: int) -> None:
     draw, data = random.Random(count), bytearray(frame(7, 0, -1, b"", header=header))
@@ -405,7 +404,7 @@ def test_a_run_of_many_interleaved_ledgers_agrees_with_a_model(loops: Any, count
     last, lacs, index, record_bytes = {7: 0}, {7: -1}, {struct.pack(">qq", 7, 0): 0}, len(record(bytes(data)))
     for number in range(1, 3000):
         ledger_id, lac = draw.choice(others).ledger_id, draw.randrange(-1, 999)
-        entry_id = draw.randrange(9) if header == RECOVERY else last.get(ledger_id, -1) + draw.randrange(1, 8)
+        entry_id = last.get(ledger_id, -1) + draw.randrange(1, 8)
         data += frame(ledger_id, entry_id, lac, b"", header=header)
         index[struct.pack(">qq", ledger_id, entry_id)] = number * record_bytes
         last[ledger_id] = max(last.get(ledger_id, -1), entry_id)

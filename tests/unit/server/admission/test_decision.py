@@ -61,8 +61,8 @@ def rules(c):
     is_urgent = c.high_priority and c.allows_high_priority
     is_unchecked = not c.recovery and (c.ledger != "checked" or c.entry_id == 0)
     is_foreign = is_unchecked and not c.belongs_here
-    is_held = not c.recovery and c.is_known and c.entry_id <= 50
-    outlasts_fence = is_unchecked and (c.ledger in ("fenced", "limbo") or c.verdict != "open")
+    is_held = has_peer and c.is_known and c.entry_id <= 50
+    outlasts_fence = c.recovery or (is_unchecked and (c.ledger in ("fenced", "limbo") or c.verdict != "open"))
     return [
         (c.ledger == "negative", "EBADREQ"),
         (c.space == "offline", "EREADONLY"),

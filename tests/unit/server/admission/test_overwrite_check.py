@@ -1,4 +1,4 @@
-"""A normal add never replaces a stored entry with another payload (I27), and all other adds still work."""
+"""An add never replaces a stored entry with another payload (I27), and all other adds still work."""
 
 import asyncio
 import errno
@@ -259,7 +259,7 @@ async def test_a_conflict_stands_if_the_stored_entry_is_destroyed_during_the_wai
         start_waiting, directory = getattr(OverwriteLookup, wait), w.server.storage.directory_for(7)
         with ExitStack() as stack:
 
-            def destroy_and_wait(*arguments):
+            def destroy_and_wait(*arguments, **named):
                 stack.enter_context(patch.object(type(directory), "cached_entry", return_value=None))
                 stack.enter_context(
                     patch.object(EntryLogReader, "read_windows", side_effect=OSError(error, ""))
@@ -267,7 +267,7 @@ async def test_a_conflict_stands_if_the_stored_entry_is_destroyed_during_the_wai
                 stack.enter_context(
                     patch.object(EntryLogReader, "exact_entry", side_effect=OSError(error, ""))
                 )
-                start_waiting(*arguments)
+                start_waiting(*arguments, **named)
 
             with patch.object(OverwriteLookup, wait, destroy_and_wait):
                 assert await add_all(w.wire, entries("new0")) == [FENCED]
@@ -333,7 +333,7 @@ async def test_many_ledgers_share_their_verifications_of_the_store(tmp_path, tok
     [
         (2, ["new", "new"], OK),
         (2, ["new"], OK),
-        (1, ["new", "new"], OK),
+        (1, ["new", "new"], FENCED),
         (3, ["new", "old"], OK),
         (2, ["new", "old"], FENCED),
         (2, ["new", None], FENCED),
