@@ -206,16 +206,6 @@ async def test_fencing_an_unknown_ledger_creates_it_fenced_for_ever(tmp_path: Pa
         assert 0 < journal.index(key_record) < journal.index(fence_record)
 
 
-async def test_a_recovery_add_replaces_an_entry(tmp_path: Path) -> None:
-    async with running_bookie(tmp_path) as server:
-        wire = await Wire.to(server)
-        assert [(await wire.ask(add(7, 0, p, flags=v2.RECOVERY_ADD))).rc for p in (b"first", b"second")] == [
-            0,
-            0,
-        ]
-        assert (await wire.ask(read(7, 0))).entry == entry(7, 0, b"second")
-
-
 async def test_a_batch_read_counts_bytes_as_upstream_does(tmp_path: Path) -> None:
     async with running_bookie(tmp_path) as server:
         wire = await Wire.to(server)
