@@ -5,7 +5,6 @@ bad digest does not count as a response.
 """
 
 import enum
-from collections.abc import Mapping
 
 from bkctl.errors import (
     BookKeeperError,
@@ -98,16 +97,6 @@ def lac_of_response(
     if not lacs:
         raise ReadError(f"ledger {ledger_id}: the bookie's response contains no LAC")
     return EntryId(max(lacs))
-
-
-def guaranteed_lac(schedule: RoundRobinSchedule, lacs: Mapping[BookieIndex, EntryId]) -> EntryId | None:
-    """Return the LAC that a reader learns in whichever order these bookies respond, or None if too few do."""
-    heard: set[BookieIndex] = set()
-    for index in sorted(lacs, key=lacs.__getitem__):
-        heard.add(index)
-        if schedule.covers_ensemble(heard):
-            return lacs[index]
-    return None
 
 
 class TailPoll:

@@ -146,3 +146,23 @@ async def test_the_other_replicas_decide_which_entry_is_a_second_writers(
                 assert await add_all(wire, entries(f"{word}1")) == [OK]
         assert await rewrite(wires[0], entries("new1*")) == [expected]
         assert [(await wires[0].ask(read(7, 1))).entry] == entries("new1*" if expected == OK else "old1")
+
+
+@pytest.mark.parametrize("foreign", [2, 5, 8], ids=["shorter", "as long", "longer"])
+async def test_a_recovery_repairs_the_replica_that_a_second_writer_has_filled(tmp_path, foreign):
+    names, memory = [f"bookie-{number}" for number in range(3)], MemoryStore()
+    async with AsyncExitStack() as stack:
+        start = partial(running_bookie, metadata=memory, peers=peers_of, **CHECKED)
+        servers = [await stack.enter_async_context(start(tmp_path / name, bookieId=name)) for name in names]
+        ledgers = servers[0].store.ledgers
+        await ledgers.create(replace(described(names), ack_quorum_size=2), 7, creator_token=1)
+        wires = [await Wire.to(server) for server in servers]
+        for wire, word, count in zip(wires, ("new", "old", "old"), (foreign, 5, 5), strict=True):
+            assert await add_all(wire, entries(" ".join(f"{word}{n}*" for n in range(count)))) == [OK] * count
+        client = peers_of(servers[0].store)
+        stack.push_async_callback(client.close)
+        closed = await client.recover(7, await ledgers.read(7))
+        assert (closed.last_entry_id, closed.last_segment.ensemble) == (4, tuple(names))
+        for wire in wires:
+            found = [(await wire.ask(read(7, entry_id))).entry for entry_id in range(5)]
+            assert found == entries("old0* old1* old2* old3* old4*")
