@@ -136,7 +136,7 @@ def _result_columns(context: click.Context, command: str, traits: Traits) -> "Se
 def _reject_row_selection(context: click.Context, traits: Traits) -> None:
     """Reject the options that appear to select the targets of a change, but would only hide its results."""
     given = global_options().given
-    selecting = [option for option in ("--filter", "--limit") if option in given]
+    selecting: list[str] = [option for option in ("--filter", "--limit") if option in given]
     # A query on a single result extracts a field, as in id=$(bkctl ledger create --query ...).
     has_query = "--query" in given and not traits.one_row
     if has_query and query_selects_items(by_index=not _has_one_target(context)):
