@@ -116,7 +116,9 @@ def diagnose(facts: LedgerFacts) -> Diagnosis:
     case = _Case(facts, facts.survey)
     if facts.unreachable is not None:
         return _diagnose_from_metadata(case)
-    found = sorted((f for rule in _RULES for f in rule(case)), key=lambda finding: _RANKS[finding.code])
+    # The entries that an unfinished import lacks are not lost, and no repair can provide them.
+    findings = [*_import(case)] or (f for rule in _RULES for f in rule(case))
+    found = sorted(findings, key=lambda finding: _RANKS[finding.code])
     if not found or _RANKS[found[0].code] > _RANKS[DiagnosisCode.HEALTHY]:
         found.insert(0, DiagnosisFinding(DiagnosisCode.HEALTHY, _healthy(case)))
     codes = {finding.code for finding in found}
@@ -503,7 +505,6 @@ def _listing(case: _Case) -> Iterator[DiagnosisFinding]:
 
 
 _RULES = (
-    _import,
     _entries,
     _corruption,
     _recovery,

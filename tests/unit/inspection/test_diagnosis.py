@@ -308,6 +308,14 @@ def test_a_recovery_is_blocked_if_it_needs_a_bookie_that_rejects_the_tail(
         assert f"{cause}; add 1 bookie" in found.summary
 
 
+def test_an_unfinished_import_has_lost_nothing() -> None:
+    found = Case(silent="abc", custom={"bkctl.importing": b""}).diagnosis()
+    assert ([each.code for each in found.findings], found.loss_command) == (
+        [DiagnosisCode.IMPORT_UNFINISHED],
+        None,
+    )
+
+
 def test_corrupt_metadata_is_a_verdict_with_its_reason() -> None:
     found = diagnose(LedgerFacts(LEDGER, None, "/ledgers/00/L42: cut off"))
     assert (found.verdict, found.summary) == (DiagnosisCode.METADATA_DAMAGED, "/ledgers/00/L42: cut off")
