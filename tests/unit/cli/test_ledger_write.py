@@ -137,19 +137,19 @@ def test_an_existing_ledger_takes_files_and_metadata_but_keeps_its_quorums(
 ):
     (tmp_path / "a.bin").write_text("payload")
     bkctl("ledger", "create", "--id", "101", "--meta", "team=a")
-    options = ["--meta", "app=audit", "-E", "3", "-Q", "2", "--digest", "mac"]
+    options = ["--meta", "app=audit", "-E", "3"]
+    for other in ("-Q", "2"), ("--digest", "mac"):
+        assert bkctl("ledger", "write", "101", str(tmp_path / "a.bin"), *other).code == 2
     # The fixture would require an undo record, which a writer does not keep.
     assert main(["ledger", "write", "101", "--entry-per", "file", str(tmp_path / "a.bin"), *options]) == 0
-    assert [line.split()[1] for line in capsys.readouterr().err.splitlines()] == [
-        "--write-quorum",
-        "--digest",
-    ]
+    assert capsys.readouterr().err == ""
     (row,) = items(bkctl("ledger", "list", "--meta", "team=a", "--meta", "app=audit", "-o", "json"))
     assert (row["ledger_id"], row["last_entry_id"]) == (101, 0)
 
 
-def test_a_file_with_a_number_as_its_name_remains_a_file(bkctl, four_bookies, tmp_path, monkeypatch):
+def test_a_word_that_names_a_ledger_and_a_file_is_rejected(bkctl, four_bookies, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     (tmp_path / "101").write_text("payload")
     result = bkctl("ledger", "write", "--entry-per", "file", "101", "101", "-o", "name")
-    assert (result.out, "for the ledger, write 0x65" in result.err) == ("0\n", True)
+    assert (result.code, "0x65 for the ledger, or ./101 for the file" in result.err) == (2, True)
+    assert bkctl("ledger", "write", "--entry-per", "file", "./101", "101", "-o", "name").out == "0\n"

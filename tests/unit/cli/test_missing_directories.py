@@ -16,7 +16,7 @@ def conf(tmp_path: Path, uri: str, monkeypatch: pytest.MonkeyPatch) -> Path:
     return path
 
 
-@pytest.mark.parametrize("words", ["doctor conf -c", "bookie config lint"])
+@pytest.mark.parametrize("words", ["doctor conf -c", "bookie config lint -c"])
 def test_missing_directories_are_a_problem(bkctl: Bkctl, conf: Path, words: str) -> None:
     result = bkctl(*words.split(), str(conf), "-o", "json")
     subjects = {row["subject"] for row in json.loads(result.out)["items"] if row["state"] == "problem"}
@@ -26,4 +26,4 @@ def test_missing_directories_are_a_problem(bkctl: Bkctl, conf: Path, words: str)
 def test_a_file_that_several_bookies_include_needs_no_directories(bkctl: Bkctl, conf: Path) -> None:
     data = "--data", "/data/1", "--data", "/data/2"
     assert bkctl("generate", "systemd", "-c", str(conf), *data, "--to", str(conf.parent)).code == 0
-    assert bkctl("bookie", "config", "lint", str(conf)).code == 0
+    assert bkctl("bookie", "config", "lint", "-c", str(conf)).code == 0
