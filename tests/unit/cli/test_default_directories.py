@@ -77,3 +77,18 @@ def test_units_that_need_no_directories_of_the_file_are_generated(
 ) -> None:
     conf.write_text("zkServers=zk1\n")
     assert bkctl("generate", "systemd", "-c", str(conf), *words).code == 0
+
+
+@pytest.mark.parametrize("name", ["~/data", '"data"', "data # ssd", "data/1 /data/2"])
+def test_a_new_directory_with_shell_syntax_is_rejected(
+    bkctl: Bkctl, uri: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, name: str
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    path = tmp_path / "bookie.conf"
+    path.write_text(
+        f"metadataServiceUri={uri}\nbookieId=b1\njournalDirectories=j\nledgerDirectories={name}\n"
+    )
+    result = bkctl("bookie", "init", "-c", str(path))
+    assert (result.code, "create the directory first" in result.err) == (2, True)
+    Path(name).mkdir(parents=True)
+    assert bkctl("bookie", "init", "-c", str(path)).code == 0
