@@ -27,7 +27,12 @@ _JOINING = {
     "cli/options.py": ("command_line",),  # labels undo records
 }
 _SPELLED = re.compile(r"(?<![\w/.=-])bkctl (?:\{\}|%s|-\w|([a-z][a-z-]*)(?: ([a-z{][a-z-]*))?)")
-_CHMOD = re.compile(r"chmod( [\w=-]+)+ \{\}")
+_CHMOD = re.compile(r"chmod( [\w=-]+)+ $")
+# An option that a message advises, or that is a string of its own. Otherwise a message repeats its input.
+_ADVISED_OPTION = re.compile(
+    r"(?:\b(?:add|give|or|pass|set|specify|try|use|with|write) |^)--?[a-zA-Z][\w-]* $"
+)
+_QUOTED = re.compile(r"\b(?:quote|join_quoted|len)\(|(?:size|count)}$")  # or a number
 
 
 @cache
@@ -82,6 +87,17 @@ def _joined_commands(tree, exempt):
         yield from _joined_commands(node, exempt)
 
 
+def _has_unquoted_value(parts):
+    """Return whether a value that a reader would paste after an option or after `chmod` is not quoted."""
+    for before, value, after in zip(parts, parts[1:], [*parts[2:], None], strict=False):
+        if isinstance(before, ast.Constant) and isinstance(value, ast.FormattedValue):
+            is_subject = before.value.startswith("-") and re.match(" [a-z]", ast.unparse(after or before)[1:])
+            is_advised = _CHMOD.search(before.value) or _ADVISED_OPTION.search(before.value)
+            if is_advised and not (is_subject or value.format_spec or _QUOTED.search(ast.unparse(value))):
+                return True
+    return False
+
+
 def violations(source, exempt=()):
     tree = ast.parse(source)
     for line in _joined_commands(tree, exempt):
@@ -96,8 +112,8 @@ def violations(source, exempt=()):
             yield node.lineno, "embed a Command instead of spelling it"
         elif at_import and re.search(r"\bCommand\(", values) and ".unaddressed" not in values:
             yield node.lineno, "a constant renders its Command before a cluster is selected"
-        elif _CHMOD.search(text) and "shlex." not in values:
-            yield node.lineno, "quote the path"
+        elif _has_unquoted_value(parts):
+            yield node.lineno, "pass the value through `quote`, or give a number a format such as :d"
 
 
 def test_every_suggested_command_is_rendered():
@@ -125,6 +141,9 @@ def test_every_suggested_command_is_rendered():
         ("os.execvp('bkctl', ['bkctl', *words])", 0),
         ("HINT = f\"see {Command('health')}\"", 1),
         ('def f():\n    note(f"run chmod 600 {path}")', 1),
+        ('def f():\n    note(f"add --confirm {name}")', 1),
+        ('def f():\n    note(f"add --confirm {quote(name)}, or use --limit {count:d}")', 0),
+        ('def f():\n    note(f"--from {offset} is beyond the end")', 0),
         ("def f():\n    note(f\"see {Command('health')}\")", 0),
         ("def f():\n    'For example: bkctl health'", 0),
         ("Option(help='As in bkctl bookie list.')", 0),
