@@ -8,7 +8,7 @@ from typing import Any
 
 from bkctl.config.file import ALIASES, ConfigValues
 from bkctl.errors import BadInputError
-from bkctl.formats.system_names import UNUSABLE, is_usable
+from bkctl.formats.system_names import path_problem
 
 AUTO = "auto"
 COMMAND_LINE = "command line"
@@ -161,8 +161,8 @@ def _type_of(each: Field[Any]) -> Any:
 
 def _parse(each: Field[Any], text: str, where: str) -> Any:
     key, low, high = each.metadata["key"], each.metadata["low"], each.metadata["high"]
-    if not is_usable(text.replace("\0", "") if each.metadata["secret"] else text):
-        raise BadInputError(f"{where}: the value of {key} {UNUSABLE}")
+    if not each.metadata["secret"] and (problem := path_problem(text)):
+        raise BadInputError(f"{where}: the value of {key} {problem}")
     if accepts_auto(each) and text.lower() == AUTO:
         return each.default
     if choices := each.metadata["choices"]:

@@ -8,7 +8,7 @@ from pathlib import Path
 
 from bkctl.errors import BadInputError
 from bkctl.formats import properties
-from bkctl.formats.system_names import UNUSABLE, is_usable
+from bkctl.formats.system_names import path_problem
 from bkctl.runtime import text as user_text
 from bkctl.runtime.files import replace_file
 from bkctl.runtime.paths import path_exists
@@ -122,8 +122,8 @@ def _may_exist(file: Path) -> bool:
 
 def read_data(file: Path, where: str = "configuration") -> bytes:
     """Return the bytes of one text file. Raises BadInputError if it is unreadable or too large."""
-    if not is_usable(str(file)):
-        raise BadInputError(f"{where}: the path {str(file)[:200]!r} {UNUSABLE}")
+    if problem := path_problem(str(file)):
+        raise BadInputError(f"{where}: the path {str(file)[:200]!r} {problem}")
     try:
         with open(file, "rb") as opened:
             data = opened.read(_BYTES_MAX + 1)

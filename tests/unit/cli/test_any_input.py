@@ -175,6 +175,9 @@ LONG_INPUTS = {
     "wildcards": ("permissions", "*a" * 20 + "*b: read"),
     "open comments": ("jaas", "/* " * LONG),
     "open braces": ("command", "{" + "." * LONG),
+    "a long word": ("redaction", "a" * LONG),
+    "dashes": ("redaction", "-" * LONG),
+    "colons": ("redaction", "a://" + ":" * LONG),
     "nested JSON": ("contexts", "[" * LONG),
 }
 
@@ -203,6 +206,12 @@ def test_an_unusable_path_is_rejected_with_its_key(bkctl, command, key, escape):
     result = bkctl(*command.split(), "-c", str(written(f"\n{key}=/a{escape}b\n")))
     assert result.code != ExitCode.DONE
     assert f"settings:2: the value of {key} contains a NUL" in result.out + result.err
+
+
+def test_a_path_that_the_locale_cannot_encode_is_rejected(monkeypatch):
+    monkeypatch.setattr("sys.getfilesystemencoding", lambda: "ascii")
+    with pytest.raises(BadInputError, match="which the locale cannot encode"):
+        load_bookie_settings(written("journalDirectories=/jöurnal"), {})
 
 
 def test_an_unusable_include_is_rejected_with_its_line():
