@@ -22,7 +22,7 @@ _bkctl_node() { # PATH: sets verbs, options (NAME=VALUES where they take one) an
     ' cluster wait-healthy') options='--code= --fail-on= --bookie=@bookies --allow-warnings --refresh= --no-headers --query= -h --help' ;;
     ' cluster certificates') options='--client= --dir=@directories --renew --dry-run --no-headers --query= -h --help' places='-...' ;;
     ' cluster nuke') options='--dry-run --confirm= --no-headers --query= -h --help' ;;
-    ' cluster init') options='--dry-run --no-headers --query= -h --help' ;;
+    ' cluster init') options='--dry-run --confirm= --no-headers --query= -h --help' ;;
     ' cluster info') options='--no-headers --query= -h --help' ;;
     ' health') options='--detail --format=nagios|prom --mute= --unmute= --no-ledgers --codes --explain= --no-headers --query= -w --watch --refresh= -h --help' ;;
     ' top') options='--once --refresh= --screen= --record=@files --replay=@files --web --port= --host= --allow-remote --no-headers -h --help' ;;
@@ -58,7 +58,7 @@ _bkctl_node() { # PATH: sets verbs, options (NAME=VALUES where they take one) an
     ' bookie layout') verbs='upgrade finalize rollback' options='-h --help' ;;
     ' bookie layout upgrade') options='-c=@files --conf=@files --dry-run --no-headers --query= -h --help' ;;
     ' bookie layout finalize') options='-c=@files --conf=@files --dry-run --no-headers --query= -h --help' ;;
-    ' bookie layout rollback') options='-c=@files --conf=@files --dry-run --confirm= --no-headers --query= -h --help' ;;
+    ' bookie layout rollback') options='-c=@files --conf=@files --accept-loss --dry-run --confirm= --no-headers --query= -h --help' ;;
     ' bookie format') options='-c=@files --conf=@files -p= --port= -j=@directories --journal=@directories -l=@directories --ledgers=@directories -i=@directories --index=@directories --bookie-id= --advertised-address= --set= --delete-cookie --accept-loss --dry-run --confirm= --no-headers --query= -h --help' ;;
     ' ledger') verbs='list show create write read tail delete fence recover diagnose verify replicas owner export import lac accept-loss' aliases='ls=list describe=show get=show info=show inspect=show rm=delete remove=delete del=delete add=create new=create cat=read check=verify' options='-h --help' ;;
     ' ledger list') options='--state=open|in_recovery|closed --bookie=@bookies --meta= --older-than= --match= --count --no-headers --query= -w --watch --refresh= -h --help' ;;
@@ -67,7 +67,7 @@ _bkctl_node() { # PATH: sets verbs, options (NAME=VALUES where they take one) an
     ' ledger write') options='-E= --ensemble= -Q= --write-quorum= -A= -a= --ack-quorum= --digest=crc32c|crc32|mac|dummy --meta= --id=@ledgers --entry-per=line|len|none|file --keep-open --ids --frame-bytes= --password-file=@files --dry-run --no-headers --query= -h --help' places='@ledgers @files...' ;;
     ' ledger read') options='--raw --entry-per=line|len|none|file --hex --unconfirmed --decode= --password-file=@files --no-headers --query= -h --help' places='@ledgers' ;;
     ' ledger tail') options='-f --follow -n= --from= --raw --entry-per=line|len|none|file --hex --decode= --password-file=@files --no-headers -h --help' places='@ledgers' ;;
-    ' ledger delete') options='--undo-file=@files --dry-run --confirm= --no-headers --query= -h --help' places='@ledgers...' ;;
+    ' ledger delete') options='--undo-file=@files --accept-loss --dry-run --confirm= --no-headers --query= -h --help' places='@ledgers...' ;;
     ' ledger fence') options='--password-file=@files --dry-run --no-headers --query= -h --help' places='@ledgers...' ;;
     ' ledger recover') options='--password-file=@files --dry-run --no-headers --query= -h --help' places='@ledgers...' ;;
     ' ledger diagnose') options='--observe= --password-file=@files --no-headers --query= -h --help' places='@ledgers' ;;
@@ -115,7 +115,7 @@ _bkctl_node() { # PATH: sets verbs, options (NAME=VALUES where they take one) an
     ' gc pause') options='-c=@files --conf=@files --all --minor --major --deletions --dry-run --no-headers --query= -h --help' places='@bookies...' ;;
     ' gc resume') options='-c=@files --conf=@files --all --minor --major --deletions --dry-run --no-headers --query= -h --help' places='@bookies...' ;;
     ' gc accept-store') options='-c=@files --conf=@files --dry-run --no-headers --query= -h --help' ;;
-    ' gc release') options='-c=@files --conf=@files --all --dry-run --confirm= --no-headers --query= -h --help' places='@bookies...' ;;
+    ' gc release') options='-c=@files --conf=@files --all --accept-loss --dry-run --confirm= --no-headers --query= -h --help' places='@bookies...' ;;
     ' gc explain') options='-c=@files --conf=@files -l=@directories --ledgers=@directories -i=@directories --index=@directories --no-headers --query= -h --help' places='@entry_logs' ;;
     ' gc simulate') options='-c=@files --conf=@files -l=@directories --ledgers=@directories -i=@directories --index=@directories --minor= --major= --no-headers --query= -h --help' ;;
     ' disk') verbs='list offline online' aliases='ls=list' options='-h --help' ;;
@@ -128,7 +128,7 @@ _bkctl_node() { # PATH: sets verbs, options (NAME=VALUES where they take one) an
     ' scrub pause') options='-c=@files --conf=@files --all --dry-run --no-headers --query= -h --help' places='@bookies...' ;;
     ' scrub resume') options='-c=@files --conf=@files --all --dry-run --no-headers --query= -h --help' places='@bookies...' ;;
     ' metadata') verbs='backup restore diff verify ls get tree stats check-migration repair-migration export import replace-bookie format' aliases='list=ls show=get describe=get info=get inspect=get check=verify' options='-h --help' ;;
-    ' metadata backup') options='--to=@directories --keep= --dry-run --no-headers --query= -h --help' places='@files' ;;
+    ' metadata backup') options='--to=@directories --keep= --skip-unreadable --dry-run --no-headers --query= -h --help' places='@files' ;;
     ' metadata restore') options='--only=ledger|cookie|racks|mark|setting|stream --ledger=@ledgers --stream=@streams --streams-under= --dry-run --no-headers --query= -h --help' places='-' ;;
     ' metadata diff') options='--no-headers --query= -h --help' places='- -' ;;
     ' metadata verify') options='--no-headers --query= -h --help' places='-' ;;
@@ -183,7 +183,7 @@ _bkctl_node() { # PATH: sets verbs, options (NAME=VALUES where they take one) an
     ' index compact') options='-c=@files --conf=@files -l=@directories --ledgers=@directories -i=@directories --index=@directories --dry-run --no-headers --query= -h --help' ;;
     ' index rebuild') verbs='files locations ledgers' options='-h --help' ;;
     ' index rebuild files') options='-c=@files --conf=@files -l=@directories --ledgers=@directories -i=@directories --index=@directories --password-file=@files --dry-run --no-headers --query= -h --help' places='@ledgers...' ;;
-    ' index rebuild locations') options='-c=@files --conf=@files -l=@directories --ledgers=@directories -i=@directories --index=@directories --directory=@directories --skip-damaged --dry-run --no-headers --query= -h --help' ;;
+    ' index rebuild locations') options='-c=@files --conf=@files -j=@directories --journal=@directories -l=@directories --ledgers=@directories -i=@directories --index=@directories --directory=@directories --skip-damaged --dry-run --no-headers --query= -h --help' ;;
     ' index rebuild ledgers') options='-c=@files --conf=@files -j=@directories --journal=@directories -l=@directories --ledgers=@directories -i=@directories --index=@directories --directory=@directories --skip-damaged --dry-run --no-headers --query= -h --help' ;;
     ' cookie') verbs='list show diff create update delete generate rename' aliases='ls=list describe=show get=show info=show inspect=show rm=delete remove=delete del=delete add=create new=create' options='-h --help' ;;
     ' cookie list') options='--no-headers --query= -w --watch --refresh= -h --help' ;;
