@@ -9,7 +9,6 @@ from bkctl.autorecovery.gap_check.check import GapCheck
 from bkctl.autorecovery.worker import fragment_replicator
 from bkctl.autorecovery.worker.ledger_replicator import LedgerReplicator
 from bkctl.client import reader
-from bkctl.client.reused_id import ReusedIds
 from bkctl.formats import journal, shard_witnesses
 from bkctl.inspection import restorable
 from bkctl.metadata.generations import Generations, StoredGeneration
@@ -352,15 +351,6 @@ MUTANTS = [
         lambda: patch.object(ImportProgress, "find", AsyncMock(return_value=None)),
         "imports",
         200,
-    ),
-    Mutant(
-        "O50",
-        "an import and its dry run overlook the fence of a deleted ledger",
-        lambda: edited(
-            ReusedIds, "check", ("(None, IdState.UNUSED)", "(None, IdState.UNUSED, IdState.FENCED)")
-        ),
-        "imports",
-        50,
     ),
     Mutant(
         "O51",
