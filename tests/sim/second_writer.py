@@ -10,6 +10,7 @@ from bkctl.errors import BookKeeperError, LedgerFencedError
 from bkctl.formats.entry import read_header
 from bkctl.formats.entry_versions import is_intact_version_of
 from bkctl.quorum.lac import NEGATIVE
+from bkctl.quorum.pending import entries_in
 from bkctl.quorum.recovery import LedgerRecovery, RecoveryState
 from bkctl.server.admission.overwrite_check import CurrentLedger, confirmations_needed
 from bkctl.types import BookieId, BookieIndex, EntryId, LedgerMetadata
@@ -43,7 +44,11 @@ class SimLookup(InlineLookup):
         holders = [cluster.bookies[ensemble[index]] for index in cluster.schedule.write_set(entry_id)]
 
         def respond() -> None:
-            found = [each.read(node.ledger_id, entry_id) for each in holders if each.up and each is not node]
+            found = [
+                each.durable_entry(node.ledger_id, entry_id)
+                for each in holders
+                if each.up and each is not node
+            ]
             count = sum(
                 isinstance(body, bytes) and bool(is_intact_version_of(body, entry, cluster.digester))
                 for body in found
@@ -106,8 +111,22 @@ class SecondWriter:
         for entry_id in entry_ids:
             self.payloads[entry_id] = payload = b"the second writer's entry %04d" % entry_id
             lac, length = entry_id - 1 if confirms else -1, len(payload) * entry_id
-            frames += cluster.digester.pack_adds(cluster.ledger_id, entry_id, lac, length, [payload])[0]
-        node.run(lambda: node.add(b"".join(frames), lambda _entry_id, _error: None))
+            frames.append(cluster.digester.pack_block(cluster.ledger_id, entry_id, lac, length, [payload])[0])
+        self._send(node, frames)
+
+    def _send(self, node: "BookieNode", frames: list[bytes]) -> None:
+        """Send the frames in blocks, until the write cache is nearly full, because no socket can pause."""
+        directory, world = node.storage.directories[0], self._cluster.world
+        count = max(1, directory.active.capacity // 1024)  # all in modes A and B
+        block, rest = b"".join(frames[:count]), frames[count:]
+        if not frames or not node.up or not directory.has_capacity(4 * len(block)):
+            return
+
+        def on_response(entry_id: int, error: BookKeeperError | None) -> None:
+            if rest and error is None and entry_id == entries_in(block)[-1][0]:
+                world.after(0, lambda: self._send(node, rest))
+
+        node.run(lambda: node.add(block, on_response))
 
     def is_excused(self, entry_id: int, payload: bytes) -> bool:
         """Return whether this is one of its entries, and no recovery had to remove it."""
@@ -129,3 +148,5 @@ class SecondWriter:
         if event == "metadata_written" and before is RecoveryState.CLOSING:
             self.is_exposed = not self._may_hide and self._bookie_id in machine.lac_by_bookie
             self._cluster.world.covered["second writer exposed"] += self.is_exposed
+            if self.is_exposed and self.payloads:  # the caller may read at once
+                self._cluster.oracle.check_end()
