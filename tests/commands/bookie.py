@@ -115,7 +115,8 @@ RECORDS = (
                            long=False,
                            failing=["nobody --yes", "f nobody --yes", "a b c d --yes", "a --if-down --yes"])),
     Command("bookie format", TestedIn("tests/unit/cli/test_metadata_commands.py", "deletes a bookie"),
-            Trips(48, "-c {work}/lost.conf --delete-cookie --confirm lost", (RECOVER,)), MetadataOnly(),
+            Trips(48, "-c {work}/lost.conf --delete-cookie --confirm lost", (RECOVER,)),
+            MetadataOnly("-c {work}/f.conf --confirm f"),
             MetadataChange("-c {work}/f.conf --delete-cookie --confirm f", ASKS, _COOKIE, PARTLY,
                            failing=["-c {work}/f.conf --confirm wrong"])),
 )  # fmt: skip

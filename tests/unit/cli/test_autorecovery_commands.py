@@ -47,7 +47,7 @@ def test_marked_ledgers_are_listed_with_the_lost_bookies(bkctl: Bkctl, uri: str)
     marked["worker_id"] = None
     nobody = {"owner": None, "topic": None}
     orders = "persistent://public/default/orders"
-    assert items(listed) == [
+    assert items(listed, 9) == [
         {"ledger_id": 7, "missing": ["b1:3181"], **marked, **nobody},
         {"ledger_id": 8, "missing": ["b2:3181"], **marked, "owner": orders, "topic": orders},
         {"ledger_id": 9, "missing": [], **marked, "marked": None, "reason": None, **nobody},
@@ -85,7 +85,7 @@ def delay_writes(uri: str) -> int:
 def test_the_reason_distinguishes_lost_bookies_from_those_that_are_back(bkctl: Bkctl, uri: str) -> None:
     mark(uri, l7="10.0.0.1:3181", l8="gone:3181")
     with registered_bookies(uri):
-        rows = items(bkctl("autorecovery", "list", "-u", uri, "-o", "json"))
+        rows = items(bkctl("autorecovery", "list", "-u", uri, "-o", "json"), 9)
         back = bkctl("autorecovery", "list", "-u", uri, "--filter", "reason=bookies_back", "-o", "name")
     assert [row["reason"] for row in rows] == ["bookies_back", "bookie_lost", None]
     assert back.out == "7\n"
@@ -95,7 +95,9 @@ def test_marks_of_one_bookie_are_listed_and_counted(bkctl: Bkctl, uri: str) -> N
     mark(uri, l7="b1:3181", l8="b2:3181")
     of_one = ("-u", uri, "--bookie", "b1:3181")
     assert bkctl("autorecovery", "list", *of_one, "-o", "name").out == "7\n"
-    assert items(bkctl("autorecovery", "list", *of_one, "--count", "-o", "json")) == [{"marked_ledgers": 1}]
+    assert items(bkctl("autorecovery", "list", *of_one, "--count", "-o", "json"), 9) == [
+        {"marked_ledgers": 1}
+    ]
     assert bkctl("autorecovery", "list", "-u", uri, "--count", "-o", "name").out == "3\n"
     assert bkctl("autorecovery", "list", "-u", uri, "--bookie", "b 1").code == 2
 
@@ -172,7 +174,7 @@ def test_workers_are_reported_with_their_locks(bkctl: Bkctl, uri: str) -> None:
     assert (nobody.code, json.loads(nobody.out)["items"]) == (10, [])
     with restoring(uri, "b1:3181", 8, 7):
         (row,) = items(bkctl("autorecovery", "workers", "-u", uri, "-o", "json"))
-        listed = items(bkctl("autorecovery", "list", "-u", uri, "-o", "json"))
+        listed = items(bkctl("autorecovery", "list", "-u", uri, "-o", "json"), 9)
         assert {(each["worker_id"], each["worker"]) for each in listed[:2]} == {(row["worker"], row["host"])}
         assert row.pop("locked")
         assert sorted(row.pop("ledger_ids")) == [7, 8]
