@@ -81,7 +81,7 @@ def test_status_is_one_document(bkctl: Bkctl, cluster: FakeMonitoredCluster) -> 
         "maintenance": 0,
         "fullest_ratio": pytest.approx(1 - 400 / 1024),
         "versions": {"4.18.0": 3},
-        "problems": {"LEDGERS_UNDERREPLICATED": 1},
+        "problems": {"LEDGERS_IN_RECOVERY": 1, "LEDGERS_UNDERREPLICATED": 1},
     }
 
 
@@ -92,6 +92,8 @@ def test_status_is_one_screen(bkctl: Bkctl, cluster: FakeMonitoredCluster) -> No
     assert result.out == (
         "cluster     7d9a4f1e-2f67-4c0f-9a52-7d1b5ad1c0de  zk+hierarchical://zk1:2181;zk2:2181/ledgers\n"
         "health      degraded\n"
+        "            warning LEDGERS_IN_RECOVERY  1 ledger stays in recovery, so the last entries cannot be"
+        " read\n"
         "            warning LEDGERS_UNDERREPLICATED  7 ledgers are under-replicated\n"
         "bookies     3: 3 rw, 0 ro, 0 down, 0 lost\n"
         "versions    4.18.0 (3)\n"
