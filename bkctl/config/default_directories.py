@@ -8,6 +8,7 @@ from pathlib import Path
 from bkctl.config.bookie import BookieSettings, directories_by_key
 from bkctl.config.likely_mistakes import directory_mistake
 from bkctl.errors import BadInputError
+from bkctl.runtime.paths import is_directory
 
 DEFAULT_LIMIT = "a default directory below /tmp applies only if it already holds a bookie's data"
 
@@ -31,7 +32,9 @@ def require_directories(settings: BookieSettings, otherwise: str = "") -> None:
         raise BadInputError(f"{advice}; {otherwise}" if otherwise else advice)
     for key, names in directories_by_key(settings).items():
         for name in names:
-            if (mistake := directory_mistake(name)) and not (may_have_cookie(name) or Path(name).is_dir()):
+            if (mistake := directory_mistake(name)) and not (
+                may_have_cookie(name) or is_directory(Path(name))
+            ):
                 raise BadInputError(f"{key}: {mistake}; if that name is intended, create the directory first")
 
 

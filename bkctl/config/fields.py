@@ -127,7 +127,7 @@ def _boolean(text: str) -> bool:
 def _integer(text: str) -> int:
     value = int(text, {"0x": 16, "0b": 2}.get(text.lower().lstrip("+-")[:2], 10))
     if not -(2**63) <= value < 2**63:
-        raise ValueError("expected a number that fits Java's long")
+        raise ValueError("expected a number of at most 64 bits")
     return value
 
 

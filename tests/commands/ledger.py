@@ -66,7 +66,7 @@ RECORDS = (
     Command("ledger export", Example("{ledger} --to {new_file}"),
             Trips(11, "{ledgers} --to {work}/ledgers.tar"), NeedsBookies("1 --to {work}/new"),
             Rows("ledger_id entries", "101 102 --to {work}/exported.tar")),
-    Command("ledger import", Example("{exported}"),
+    Command("ledger import", Example("{exported} --new-ids -E 1"),
             Trips(52, "{work}/ledgers.tar --new-ids", ("ledger export {ledgers} --to {work}/ledgers.tar",)),
             MetadataChange("{work}/1.tar", "--dry-run", left=PARTLY,
                            before=states.after("ledger delete 1 --confirm 1"),

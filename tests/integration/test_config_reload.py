@@ -56,6 +56,7 @@ def test_the_unit_reloads_without_credentials(empty_cluster: Cluster, monkeypatc
     tokens.touch(0o600)
     tokens.write_text(f"alice: {'x' * 32}\n")
     bookie, conf = start(empty_cluster, "", "bkctl.refuseStrangers=true", f"bkctl.adminTokens={tokens}")
+    conf.write_text("journalDirectories=/srv/journal\nledgerDirectories=/srv/ledgers\n")
     unit = bkctl("generate", "systemd", "-c", str(conf)).stdout.decode()
     (line,) = re.findall(r"(?m)^ExecReload=(.*)", unit)
     words = shlex.split(line.replace("$MAINPID", str(bookie.process.pid)))[1:]

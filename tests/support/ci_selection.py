@@ -197,7 +197,7 @@ INTEROP: Features = {
     },
     "Commands on Java bookies": {
         "interop/test_bkctl_operator_commands.py": [
-            "test_a_healthy_java_cluster_is_healthy",
+            "test_a_java_cluster_lacks_only_autorecovery",
             "test_replicas_on_java_bookies_are_counted_verified_and_judged",
         ],
         "interop/test_bkctl_client_commands.py": [],

@@ -37,7 +37,9 @@ from bkctl.operations.ledgers.impact import LedgerImpact, measure_impact
 from bkctl.operations.metadata.identity import require_instance_id
 from bkctl.operations.metadata.recording import undo_scope
 from bkctl.operations.progress import ProgressCallback, notify, report_step
+from bkctl.pulsar.catalogue import Catalogue
 from bkctl.pulsar.owners import Owner, owner_of
+from bkctl.pulsar.reference_check import ReferenceChecker
 from bkctl.runtime.advice import Command, literal
 from bkctl.runtime.tasks import for_each, together
 from bkctl.streams.owners import describe_streams
@@ -128,8 +130,6 @@ def _reject_segments(impact: LedgerImpact) -> None:
 
 async def _reject_referenced(store: "MetadataStore", owners: Mapping[LedgerId, Owner]) -> None:
     """Raise RefusedError if Pulsar's metadata in this store references one of the ledgers."""
-    from bkctl.pulsar.catalogue import Catalogue
-    from bkctl.pulsar.reference_check import ReferenceChecker
 
     async def no_positions(_ledger_id: int) -> tuple[()]:  # a deletion must work without the bookies
         return ()
