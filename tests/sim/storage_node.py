@@ -176,6 +176,8 @@ class StorageNode:
             request_checkpoint=lambda: None,
             **WITHOUT_HISTORY,
         )
+        # The workloads replace entries, as a bookie does once the other replicas have outvoted its own.
+        self.bookie.overwrites.must_hold = lambda *_: False
         self._checkpointer = Checkpointer(self.storage, self.journals, self.fs)
         for directory in self.storage.directories:
             for descriptor in directory.ledgers.values():

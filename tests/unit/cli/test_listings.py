@@ -66,7 +66,7 @@ def marked(uri):
 @pytest.mark.parametrize("command", [("autorecovery", "list"), ("shell", "listunderreplicated")])
 def test_a_corrupt_marker_is_named_and_listed_with_the_others(bkctl, marked, command):
     result = bkctl("-u", marked, *command)
-    assert result.code == 0
+    assert result.code == 9
     assert "the marker of ledger 2 cannot be read" in result.err
     first_words = [line.split()[0] for line in result.out.splitlines()]
     assert [int(word) for word in first_words if word.isdigit()] == [1, 2, 3]

@@ -4,6 +4,7 @@ import csv
 import io
 import json
 import random
+from dataclasses import replace
 
 import pytest
 
@@ -182,6 +183,8 @@ def test_sinks_print_what_a_dict_for_each_row_would(form, seeds, monkeypatch):
             limit=chance.choice([None, None, 12]),
             query=chance.choice([None, None, None, "items[].payload"]) if form is Output.JSON else None,
         )
+        if options.query and "payload_hex" in options.columns:  # a query must not name an omitted column
+            options = replace(options, columns=(*options.columns, "payload"))
         kind = chance.choice([io.StringIO, Terminal])
         monkeypatch.setattr(payload_sinks, "global_options", lambda options=options: options)
         monkeypatch.setattr("sys.stdout", stream := kind())

@@ -81,7 +81,7 @@ def read(
         bool,
         typer.Option(
             "--unconfirmed",
-            help="Also read entries after the last add confirmed. A recovery may discard them.",
+            help="Also read entries after the LAC, which a recovery may discard. Adds the field `confirmed`.",
         ),
     ] = False,
     decode: Decode = None,
@@ -93,18 +93,14 @@ def read(
     `bkctl ledger read 42:0-99 -o jsonl`
     `bkctl ledger read 42 --raw > entries.txt`
 
-    Of an open ledger, it prints a snapshot with every entry that was acknowledged when the command began. If
-    necessary, it waits 3 s for the writer to confirm them. With --unconfirmed, each row has a field
-    `confirmed`.
+    Of an open ledger, it prints every acknowledged entry, or exits with 9 if the writer does not confirm
+    them within 3 s.
 
     The output is a table on a terminal, and otherwise JSON lines with `payload` (text) or `payload_hex`.
     `--raw` prints exactly the bytes that `bkctl ledger write` read with the same `--entry-per`.
 
     With --decode pulsar, each message has a row with its key and properties, including the messages of a
-    batch. Encrypted messages are not decoded, which `error` reports.
-
-    Exit code 9: acknowledged entries may be left out, because their writer has not confirmed them; or an
-    entry was not decoded.
+    batch. An encrypted message gets an `error`, and exit code 9.
     """
     sink = _sink_factory(raw, entry_per, hexadecimal, decode, marked=unconfirmed)
     wanted = parse_ledger_range(ledger)

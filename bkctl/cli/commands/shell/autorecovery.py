@@ -22,12 +22,12 @@ from bkctl.cli.commands.shell.settings import (
     uses_bkctl_output,
 )
 from bkctl.cli.commands.shell.text import print_lines
-from bkctl.cli.confirm import note
 from bkctl.cli.context import metadata_store
 from bkctl.cli.event_loop import run
 from bkctl.cli.operation_events import show_notice
 from bkctl.cli.options import global_options
 from bkctl.cli.run_admin import run_on_store
+from bkctl.cli.shared.ledger_rows import SkippedLedgers
 from bkctl.cli.traits import OUTPUT_OPTIONS, Ignored, Traits
 from bkctl.errors import CorruptDataError, NoSuchLedgerOnMetadataServerError, NotFoundError, RefusedError
 from bkctl.operations.bookies.common import warn_if_unknown
@@ -231,7 +231,7 @@ async def _list(
 ) -> None:
     from bkctl.formats.underreplication import UnderreplicatedLedger
 
-    count = 0
+    count, skipped = 0, SkippedLedgers()
     async with metadata_store(uri) as store:
         await warn_if_unknown(store, missing, show_notice)
         await warn_if_unknown(store, not_missing, show_notice)
@@ -240,7 +240,7 @@ async def _list(
         holders = {lock.ledger_id: lock.holder for lock in locks}
         async for ledger_id, found in marks.scan_markers(missing=missing or None):
             if isinstance(found, CorruptDataError):
-                note(str(found))
+                skipped.note(str(found))
                 if missing:
                     continue
             mark = UnderreplicatedLedger() if isinstance(found, CorruptDataError) else found
@@ -252,6 +252,7 @@ async def _list(
                 shown = mark.replicas if with_missing else ()
                 print_lines(_mark_lines(settings.ledger_id_text(ledger_id), mark, shown, holder))
     print_lines([f"Under replicated ledger count: {count}"])
+    skipped.end()
 
 
 def _mark_lines(

@@ -35,7 +35,7 @@ from tests.unit.client.fake_cluster import payloads
 
 pytestmark = pytest.mark.instant
 
-_SINCE = {pb.READ_LAC: 5, pb.GET_BOOKIE_INFO: 5, pb.GET_LIST_OF_ENTRIES_OF_LEDGER: 10}
+_SINCE = {pb.READ_LAC: 5, pb.WRITE_LAC: 5, pb.GET_BOOKIE_INFO: 5, pb.GET_LIST_OF_ENTRIES_OF_LEDGER: 10}
 
 
 class OlderBookie(FakeBookie):
@@ -212,7 +212,8 @@ async def test_a_bookie_that_rejects_new_connections_is_not_mistaken_for_an_olde
 async def test_a_bookie_that_ignores_newer_requests_is_probed_once_and_then_gets_plain_reads() -> None:
     """Bookies before 4.5 pass over what they do not know."""
     silent, newer = OlderBookie(4), OlderBookie(17)
-    async with serving(silent, newer, read_timeout_ms=100, speculative_read_timeout_ms=20) as client:
+    settings = {"speculative_read_timeout_ms": 20, "explicit_lac_interval_ms": 0}  # only reads shall probe
+    async with serving(silent, newer, read_timeout_ms=100, **settings) as client:
         ledger_id = await written(client)
         channel = client.pool.channel(BookieId("b0"))
         # A probe whose plain read times out decides nothing, and only a later read starts the next one.
