@@ -61,7 +61,8 @@ class Store:
         """Runs today's bookies on the release's directories."""
         bookies = Bookies(self.directory)
         try:
-            bookies.start(*self.bookies)
+            # Autorecovery would repair or end the stored states that the tests expect.
+            bookies.start(*self.bookies, options=["--set=autoRecoveryDaemonEnabled=false"])
             yield
         finally:
             bookies.end_all()

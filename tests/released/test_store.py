@@ -28,8 +28,11 @@ LOOKS = [  # commands that inspect the files of a stopped bookie
 def test_files_are_intact_for_the_commands_that_inspect_them(store: Store, look: str) -> None:
     for bookie in store.bookies:
         code, out, err = store.run(*look.split(), "-c", f"{bookie}.conf", "-u", store.uri, "-o", "json")
-        assert code == 0, (bookie, err)
-        for item in json.loads(out)["items"]:
+        assert code in (0, 9), (bookie, err)
+        items = json.loads(out)["items"]
+        # The stores have ledgers with DUMMY and MAC digests, which these commands cannot check.
+        assert (code == 9) == any(item.get("digests_unknown") for item in items), (bookie, err)
+        for item in items:
             assert not item.get("error"), (bookie, item)
 
 
