@@ -1,12 +1,16 @@
 """Describes how to connect to a bookie's admin service: its address, the TLS context and the token."""
 
+import asyncio
+import hashlib
+import re
 import ssl
+from contextlib import closing, suppress
 from dataclasses import dataclass, field
 from functools import lru_cache
 from typing import TYPE_CHECKING
 
-from bkctl.admin.local_token import request_token
 from bkctl.formats.service_info import HTTP, BookieServiceInfo
+from bkctl.runtime import running_time
 from bkctl.runtime.addresses import WILDCARD_HOSTS
 from bkctl.security.credentials import process_access, proxy_of
 from bkctl.types import Address
@@ -15,6 +19,9 @@ if TYPE_CHECKING:  # most services use neither TLS nor authentication
     from bkctl.config.security import AccessSettings
     from bkctl.runtime.resolver import Proxy
     from bkctl.security.tls import ReloadingContext
+
+_TOKEN = re.compile(rb"[0-9a-f]{64}")
+_RESPONSE_BYTES_MAX = 128
 
 
 @dataclass(frozen=True, slots=True)
@@ -96,3 +103,19 @@ def find_endpoint(
         protocol == HTTP and credentials is not None and credentials.http_tls
     )
     return AdminEndpoint(Address(host, found.port), encrypted, bookie.host if bookie else host, access)
+
+
+def token_socket_name(service: Address) -> str:
+    """Return the name of the `local_token` socket. It covers the host, so no token goes to another one."""
+    return f"\0bkctl-admin-{hashlib.sha256(f'{service.host} {service.port}'.encode()).hexdigest()}"
+
+
+async def request_token(service: Address, timeout_s: float) -> str:
+    """Return the token of the admin service that is registered at `service`, or "" if it offers none."""
+    with suppress(OSError):
+        async with running_time.timeout(timeout_s):
+            reader, writer = await asyncio.open_unix_connection(token_socket_name(service))
+            with closing(writer):
+                if _TOKEN.fullmatch(token := await reader.read(_RESPONSE_BYTES_MAX)):
+                    return token.decode()
+    return ""

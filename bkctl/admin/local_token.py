@@ -6,25 +6,14 @@ loopback address, that excludes the machine's other users, and the clients of a 
 """
 
 import asyncio
-import hashlib
 import logging
-import re
 import sys
-from contextlib import closing, suppress
 
+from bkctl.admin.endpoint import token_socket_name
 from bkctl.admin.local_socket import serve_own_user
-from bkctl.runtime import running_time
 from bkctl.types import Address
 
-_TOKEN = re.compile(rb"[0-9a-f]{64}")
-_RESPONSE_BYTES_MAX = 128
-
 log = logging.getLogger(__name__)
-
-
-def _name(service: Address) -> str:
-    """Return the socket's name. It covers the host, so that no token goes to another machine's service."""
-    return f"\0bkctl-admin-{hashlib.sha256(f'{service.host} {service.port}'.encode()).hexdigest()}"
 
 
 async def offer_token(service: Address, token: str) -> asyncio.Server | None:
@@ -35,18 +24,7 @@ async def offer_token(service: Address, token: str) -> asyncio.Server | None:
 
     if sys.platform == "linux":
         try:
-            return await serve_own_user(_name(service), respond)
+            return await serve_own_user(token_socket_name(service), respond)
         except OSError as error:
             log.warning("local commands cannot use the admin service; set bkctl.adminTokens: %s", error)
     return None
-
-
-async def request_token(service: Address, timeout_s: float) -> str:
-    """Return the token of the admin service that is registered at `service`, or "" if it offers none."""
-    with suppress(OSError):
-        async with running_time.timeout(timeout_s):
-            reader, writer = await asyncio.open_unix_connection(_name(service))
-            with closing(writer):
-                if _TOKEN.fullmatch(token := await reader.read(_RESPONSE_BYTES_MAX)):
-                    return token.decode()
-    return ""

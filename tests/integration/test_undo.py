@@ -87,6 +87,6 @@ def test_streams_survive_undo_the_loss_of_the_store_and_an_import(tmp_path: Path
         node, archive = "00/0000/L0000", str(tmp_path / "0.tar")
         version = bkctl.items("metadata", "get", node, *on)[0]["version"]
         assert bkctl.run("ledger", "export", "0", "--to", archive, *on).returncode == 0
-        bkctl.items("ledger", "delete", "0", "--confirm", "1", *on)
+        bkctl.items("ledger", "delete", "0", "--confirm", "1", "--accept-loss", *on)
         bkctl.items("ledger", "import", archive, *on)
         assert bkctl.items("metadata", "get", node, *on)[0]["version"] > version

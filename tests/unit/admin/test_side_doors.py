@@ -10,9 +10,8 @@ from unittest.mock import AsyncMock
 import pytest
 
 from bkctl.admin.authorizer import Authorizer, Caller, UnauthenticatedError
-from bkctl.admin.endpoint import AdminEndpoint
+from bkctl.admin.endpoint import AdminEndpoint, request_token
 from bkctl.admin.http.client import HttpAdminClient, http_get
-from bkctl.admin.local_token import request_token
 from bkctl.admin.rpc import server as rpc_server
 from bkctl.admin.rpc.client import AdminClient
 from bkctl.autorecovery.http import AutorecoveryHttpService

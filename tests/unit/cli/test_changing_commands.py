@@ -72,7 +72,7 @@ def test_other_dry_runs_stop_before_the_change(cluster: SmallCluster, line: str,
 @pytest.mark.parametrize(
     ("line", "change"),
     [
-        ("ledger delete 1 2 3 4 5 6", r"ledger \d( of stream orders .+)?"),
+        ("ledger delete 1 2 3 4 5 6 --accept-loss", r"ledger \d( of stream orders .+)?"),
         ("autorecovery replicate 1 2", r"ledger \d.*"),
         ("log delete orders", r"segment \d, ledger \d+"),
         ("rack set /r2 a", r"a: from /r1 to /r2"),

@@ -43,7 +43,11 @@ OPTIONS = ("-u", "-C", "-c")
 DEFAULTS = ("BKCTL_METADATA_URI", "BKCTL_CONTEXT", "current", "BOOKIE_CONF")
 OF_SHELL = ("use", "repl -u", "repl -C", "repl -c")
 WAYS = (*OPTIONS, *OF_SHELL, *DEFAULTS)
-PAIRS = [pair for pair in itertools.combinations(WAYS, 2) if pair[1] not in OPTIONS]  # the first one wins
+PAIRS = [  # the first one wins; two options of one command must agree instead
+    pair
+    for pair in itertools.combinations(WAYS, 2)
+    if pair[1] not in OPTIONS and not all(way.startswith("repl ") for way in pair)
+]
 DELETE = ["ledger", "delete", "1", "--confirm", "1"]
 
 WITHOUT_STORE = {name for name, change in CHANGES.items() if not change.opens_store}
@@ -358,7 +362,7 @@ XARGS = "ledger show 1 -o name | xargs bkctl ledger delete --confirm 1"
         ({"current": "meant"}, "!bkctl context use other\nledger delete 1 --confirm 1 | version"),
         (
             {"current": "meant"},
-            "!bkctl context use other\nledger list --limit 1 -o name | ledger rm - --confirm 1",
+            "!bkctl context use other\nledger list --limit 1 -o name | ledger rm - --confirm 1 --accept-loss",
         ),
         ({"current": "other"}, "!sh -c 'bkctl context use meant && bkctl ledger delete 1 --confirm 1'"),
         ({"current": "meant"}, "!bkctl context use other\n!bkctl ledger delete 1 --confirm 1"),
