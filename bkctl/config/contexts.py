@@ -18,8 +18,8 @@ from typing import Any
 from bkctl.config.instances import KnownCluster, Pin, edit_known_clusters, known_cluster, lineage_of
 from bkctl.config.json_file import find_mistakes, intended_key, locked, read_object, write_object
 from bkctl.errors import BadInputError, BkctlError, CorruptDataError, NotFoundError
-from bkctl.formats.system_names import UNUSABLE, is_usable
 from bkctl.runtime.advice import Command
+from bkctl.runtime.text import UNUSABLE, is_usable
 from bkctl.runtime.user_directories import user_directory
 
 URI_VARIABLE = "BKCTL_METADATA_URI"

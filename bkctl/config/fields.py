@@ -8,7 +8,7 @@ from typing import Any
 
 from bkctl.config.file import ALIASES, ConfigValues
 from bkctl.errors import BadInputError
-from bkctl.formats.system_names import path_problem
+from bkctl.runtime.text import path_problem
 
 AUTO = "auto"
 COMMAND_LINE = "command line"

@@ -8,10 +8,10 @@ from pathlib import Path
 
 from bkctl.errors import BadInputError
 from bkctl.formats import properties
-from bkctl.formats.system_names import path_problem
 from bkctl.runtime import text as user_text
 from bkctl.runtime.files import replace_file
 from bkctl.runtime.paths import path_exists
+from bkctl.runtime.text import path_problem
 
 ALIASES = {"journalDirectory": "journalDirectories"}  # the alias is read if the key is not set
 

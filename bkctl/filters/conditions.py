@@ -19,7 +19,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from bkctl.errors import BadInputError
-from bkctl.filters.ambiguity import require_unambiguous
+from bkctl.filters.quantities import is_duration
 from bkctl.filters.values import ValueType, parse_amount, parse_flag, parse_period, time_ms_of
 from bkctl.formats.long_names import natural_sort_key
 
@@ -202,3 +202,21 @@ def _time_test(order: Callable[[Any, Any], bool] | None, start_ms: int, end_ms: 
 
 def _undecorated(text: str) -> str:
     return _DECORATION.sub("", text).lower()
+
+
+def require_unambiguous(key: str, symbol: str, text: str, keys: Collection[str]) -> None:
+    """Reject a condition on the column `key` that would select other rows than it appears to."""
+    is_order = symbol[0] in "<>"
+    if key == "ctime" and "age" in keys and is_order and is_duration(text):
+        one, other = f"age{symbol.translate(str.maketrans('<>', '><'))}{text}", f"age{symbol}{text}"
+        raise BadInputError(
+            f"a time compared with a duration can be read both ways; compare the age, as in '{one}' or"
+            f" '{other}', or give a date"
+        )
+    if key == "age" and is_order and re.fullmatch(r"[0-9.]+", text.strip("0.")):
+        raise BadInputError(f"an age needs a unit, as in {text[:100]}d or {text[:100]}s")
+    if key in ("ledger_id", "entry_id") and symbol in ("=", "!=") and "," in text:
+        raise BadInputError(
+            "commas do not separate several values; write one id without commas, and repeat a condition"
+            " with != to exclude several"
+        )

@@ -18,7 +18,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import NamedTuple
 
 from bkctl.errors import BadInputError
-from bkctl.formats.system_names import is_usable
+from bkctl.runtime.text import is_usable
 
 INCLUDES = ("include", "includeoptional")  # case-insensitive
 

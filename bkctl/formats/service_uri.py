@@ -19,7 +19,7 @@ from urllib.parse import parse_qsl
 
 from bkctl.errors import BadInputError
 from bkctl.formats.ledger_path import ManagerType
-from bkctl.formats.system_names import UNUSABLE, is_usable
+from bkctl.runtime.text import UNUSABLE, is_usable
 
 DEFAULT_ROOT = "/ledgers"
 

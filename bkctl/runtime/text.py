@@ -6,6 +6,7 @@ could move the cursor, rename the window or reverse a line.
 
 import codecs
 import re
+import sys
 import textwrap
 import unicodedata
 from collections.abc import Collection
@@ -31,6 +32,11 @@ _UNBREAKABLE_COMMAND = re.compile(r"(?<![`\w/.-])bkctl [a-z-]")
 # A quotation counts as one word. An apostrophe after a letter does not open one, and neither does that
 # before a command, because its arguments may be quoted themselves.
 _WORD_OR_SPACES = re.compile(r"""(?:(?<!\w)'(?!bkctl )[^']*'|"[^"]*"|\\.|[^ ])+| +""")
+
+# Python decodes the invalid bytes of a name to U+DC80 to U+DCFF, and can encode no other surrogate.
+_UNUSABLE = re.compile("[\0\ud800-\udc7f\udd00-\udfff]")
+
+UNUSABLE = "contains a NUL or an incomplete character"
 
 
 def one_line(text: str) -> str:
@@ -198,3 +204,19 @@ def strip_bookie_prefix(error: str | None, bookie_id: str) -> str:
     )
     about = f"bookie {bookie_id} "
     return f"it {text.removeprefix(about)}" if text.startswith(about) else text
+
+
+def is_usable(text: str) -> bool:
+    """Return whether a system call can receive the text if the locale is UTF-8."""
+    return _UNUSABLE.search(text) is None
+
+
+def path_problem(text: str) -> str:
+    """Return why this process cannot use the text as a path, or ""."""
+    if not is_usable(text):
+        return UNUSABLE
+    try:
+        text.encode(sys.getfilesystemencoding(), "surrogateescape")
+    except UnicodeEncodeError as error:
+        return f"contains {text[error.start]!a}, which the locale cannot encode; set PYTHONUTF8=1"
+    return ""

@@ -20,7 +20,7 @@ RECORDS = (
     Command("autorecovery off", Trips(20), MetadataOnly(), MetadataChange(undo=ALL, long=False, failing=[])),
     Command("autorecovery on", Trips(31, before=("autorecovery off",)), MetadataOnly(),
             MetadataChange(undo=ALL, settings=("autorecovery off",), failing=[])),
-    Command("autorecovery status", Trips(27, before=(MARK,)), MetadataOnly(),
+    Command("autorecovery status", Trips(27, before=(MARK,)), MetadataOnly(code=9),
             Rows("underreplicated auditor")),
     Command("autorecovery list", Trips(26, before=(MARK,)), MetadataOnly(), Rows("ledger_id reason owner")),
     Command("autorecovery delay", Trips(11, "60"), MetadataOnly(),

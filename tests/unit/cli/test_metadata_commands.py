@@ -151,7 +151,7 @@ def test_show_reports_everything_but_the_password(bkctl: Bkctl, uri: str, ledger
 
 
 def test_show_of_an_open_ledger_knows_no_end(bkctl: Bkctl, uri: str, ledgers: list[int]) -> None:
-    (row,) = items(bkctl, "ledger", "show", str(ledgers[0]), "-u", uri)
+    (row,) = items(bkctl, "ledger", "show", str(ledgers[0]), "-u", uri, code=9)  # its bookies are down
     assert (row["state"], row["last_entry_id"], row["length"]) == ("OPEN", None, None)
 
 
@@ -162,7 +162,7 @@ def test_a_ledger_that_stores_no_creation_time_shows_when_the_store_made_it(bkct
 
     before = iso_time(time.time_ns() // 1_000_000)
     in_store(uri, create)
-    (row,) = items(bkctl, "ledger", "show", "5", "-u", uri)
+    (row,) = items(bkctl, "ledger", "show", "5", "-u", uri, code=9)  # its bookies are down
     assert before <= row["ctime"] <= iso_time(time.time_ns() // 1_000_000)
     (listed,) = items(bkctl, "ledger", "list", "-u", uri)
     assert listed.items() <= row.items()
@@ -257,13 +257,13 @@ def test_status_is_unhealthy_while_a_bookie_is_lost(bkctl: Bkctl, uri: str, book
     assert (row["state"], row["writable"], row["readonly"], row["lost"]) == ("unhealthy", 1, 1, 1)
 
 
-def init(uri: str, directory: Path, *more: str) -> list[str]:
+def init(uri: str, directory: Path, *more: str, bookie_id: str = ENSEMBLE[2]) -> list[str]:
     return [
         *(
             "-u",
             uri,
             "--bookie-id",
-            ENSEMBLE[2],
+            bookie_id,
             "--advertised-address",
             "127.0.0.1",
             "--set",
@@ -353,7 +353,7 @@ def test_bookie_format_refuses_at_once_while_the_bookie_responds(
     bkctl: Bkctl, uri: str, tmp_path: Path
 ) -> None:
     with ThreadedBookie(uri, tmp_path / "running", bookieId="b"):
-        result = bkctl("bookie", "format", *init(uri, tmp_path, "--bookie-id", "b", "--confirm", "b"))
+        result = bkctl("bookie", "format", *init(uri, tmp_path, "--confirm", "b", bookie_id="b"))
     assert result.code == 4
     assert result.err.splitlines()[1:] == ["bkctl: bookie b is registered and running; stop it first"]
 
@@ -373,7 +373,7 @@ def test_bookie_format_waits_for_the_session_of_an_unresponsive_bookie(
 
     monkeypatch.setattr("bkctl.client.transport.channel.BookieChannel.bookie_info", time_out)
     monkeypatch.setattr("bkctl.operations.bookies.session_expiry.notify", end_session)
-    words = init(uri, tmp_path, "--bookie-id", "b", "--confirm", "b", "--delete-cookie")
+    words = init(uri, tmp_path, "--confirm", "b", "--delete-cookie", bookie_id="b")
     (row,) = items(bkctl, "bookie", "format", *words)
     assert row["cookie_deleted"]
     assert notices == [
@@ -385,7 +385,7 @@ def test_bookie_format_waits_for_the_session_of_an_unresponsive_bookie(
     ("flags", "words"),
     [
         (["--set", "journalDirectories"], "KEY=VALUE"),
-        (["-p", "0"], "--bookie-id"),
+        (["-p", "0", "-j", "/nonexistent/j", "-l", "/nonexistent/l"], "--bookie-id"),
         (["-c", "/nonexistent/bk.conf"], "bk.conf"),
         (["--set", "bookiePort=many"], "bookiePort"),
     ],

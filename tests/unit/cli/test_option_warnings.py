@@ -4,6 +4,7 @@ import inspect
 import io
 import re
 import sys
+from collections import defaultdict
 
 import click
 import pytest
@@ -109,7 +110,9 @@ def test_an_option_warns_only_in_the_combination_that_ignores_it(warnings_of, na
 def test_every_change_rejects_the_options_that_select_rows(warnings_of):
     for name, command in _COMMANDS.items():
         own = {name_of(each) for each in command.params if each.expose_value}
-        for option in {"--filter", "--limit"} - own if traits_of(command).changes else ():
+        traits = traits_of(command)  # the fixture sets every flag, which turns some changes into queries
+        changes = traits.changes and traits.changes_if(defaultdict(lambda: "value"))
+        for option in {"--filter", "--limit"} - own if changes else ():
             assert re.search(f"rejected: .*{option} ", warnings_of(name, option)), name
 
 
@@ -138,6 +141,7 @@ def test_a_warning_does_not_fail_the_command(bkctl, uri, monkeypatch, line, warn
     ("line", "reason"),
     [
         ("ledger delete 1 234 --confirm 2 --filter ledger_id=1", "--filter would select only"),
+        ("shell recover b1:3181 -f --filter ledger_id=1", "--filter would select only"),
         ("ledger delete 1 234 --confirm 2 --limit 1 --dry-run", "--limit would select only"),
         ("ledger delete 1 234 --confirm 2 --query items[0]", "--query would select only"),
         ("ledger delete 1 234 --confirm 2 --query items[:1]", "--query would select only"),

@@ -121,10 +121,12 @@ def test_forms_that_need_no_bookie_still_work(cluster: SmallCluster, closed_port
     cluster.done("bookie maintenance start d")
     _cut_off(cluster, closed_port)
     for line in (
-        "ledger recover 1", "log recover orders", "gc pause --deletions",
+        "ledger recover 1", "log recover orders",
         "bookie maintenance start d --extend", "rack delete a --yes", "undo apply {run} --yes",
     ):  # fmt: skip
         assert cluster.run(*cluster.words(line)).code == 0, line
+    paused = cluster.run("gc", "pause", "--deletions")  # these bookies register as Apache bookies do
+    assert (paused.code, "Apache bookies ignore the pause" in paused.err) == (9, True)
 
 
 def test_one_response_from_outside_the_ensemble_shows_that_its_bookies_are_down(

@@ -16,7 +16,7 @@ from prometheus_client import CollectorRegistry
 
 from bkctl.client import BookKeeper, LedgerWriterAdv
 from bkctl.client.prometheus import StatisticsCollector
-from bkctl.errors import BkctlError, InvalidArgumentError
+from bkctl.errors import BkctlError, InvalidArgumentError, UnconfirmedEndError
 from bkctl.formats import service_uri
 from bkctl.formats.log_record import RECORD_HEADER_BYTES
 from bkctl.streams import Codec, LedgerShape, LogNamespace, WriterOptions
@@ -137,8 +137,12 @@ class Workload:
 
     async def read_streams(self):
         names = sorted({writer.name for writer in self.writers})
-        records = [record for name in names async for record in await self.logs.reader(name)]
-        assert self.logs.statistics().records_read == len(records) > 0
+        count = 0
+        for name in names:
+            with suppress(UnconfirmedEndError):  # an abandoned writer may have left records in flight
+                async for _ in await self.logs.reader(name):
+                    count += 1
+        assert self.logs.statistics().records_read == count > 0
 
     async def read_ledgers(self):
         """Read in batches, sequentially and concurrently, with lost replicas and a lost entry."""

@@ -3,7 +3,7 @@
 import pytest
 
 from bkctl.errors import BadInputError
-from bkctl.filters.ambiguity import require_unambiguous
+from bkctl.filters.conditions import require_unambiguous
 
 KEYS = ("ledger_id", "ctime", "age")
 

@@ -105,9 +105,7 @@ def story_source() -> StorySource:
     source.ledgers[LedgerId(1041)] = ledger(
         (0, 2, 4), owner="public/default/persistent/audit", quorums=(3, 2), ctime_ms=START_MS - 600_000
     )
-    source.ledgers[LedgerId(1040)] = ledger(
-        (2, 4, 0), state=MetadataState.IN_RECOVERY, quorums=(3, 2), ctime_ms=START_MS - 7_200_000
-    )
+    source.ledgers[LedgerId(1040)] = ledger((2, 4, 0), quorums=(3, 2), ctime_ms=START_MS - 7_200_000)
     source.ledgers[LedgerId(1035)] = replace(
         source.ledgers[LedgerId(1035)], segments=(Segment(EntryId(0), tuple(map(bookie_id, (0, 2, 4, 3)))),)
     )

@@ -211,7 +211,7 @@ def _note_status(row: Row) -> None:
     if not row["enabled"]:
         note(f"autorecovery is disabled; enable it: {Command('autorecovery on')}")
     if not row["underreplicated_complete"]:
-        note("not all ledgers may have been counted; in a large cluster, --timeout 300 allows more time")
+        note("the count may be too low: a bookie does not respond, or the scan needs a longer --timeout")
 
 
 async def _switch(uri: str, *, on: bool) -> list[Row]:
