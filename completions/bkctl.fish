@@ -608,7 +608,7 @@ complete -c bkctl -n '__bkctl_at ledger write' -F
 complete -c bkctl -n '__bkctl_at ledger read' -l raw -d 'Print only the payloads, as they were written; see --entry-per.'
 complete -c bkctl -n '__bkctl_at ledger read' -l entry-per -x -a 'line len none file' -d 'Framing for --raw. line: a newline after each entry, unless the input had none; len: a 4-byte big-endian length before each; none: nothing between them.'
 complete -c bkctl -n '__bkctl_at ledger read' -l hex -d 'Show payloads in hexadecimal, even if they are text.'
-complete -c bkctl -n '__bkctl_at ledger read' -l unconfirmed -d 'Also read entries after the last add confirmed. A recovery may discard them.'
+complete -c bkctl -n '__bkctl_at ledger read' -l unconfirmed -d 'Also read entries after the LAC, which a recovery may discard. Adds the field confirmed.'
 complete -c bkctl -n '__bkctl_at ledger read' -l decode -x -d 'Show the messages of Apache Pulsar in the entries.'
 complete -c bkctl -n '__bkctl_at ledger read' -l password-file -r -F -d 'Read the ledger\'s password from this file, ignoring a final newline. Default: BKCTL_LEDGER_PASSWORD, or the password in the ledger\'s metadata (a new ledger has none).'
 complete -c bkctl -n '__bkctl_at ledger read' -l no-headers -d 'Omit the header of a table or of CSV.'

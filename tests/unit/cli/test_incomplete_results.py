@@ -62,4 +62,4 @@ def test_a_status_that_has_not_counted_all_ledgers(
     assert bkctl("autorecovery", "status", "-u", uri).code == 0
     monkeypatch.setattr("bkctl.operations.status.autorecovery.under_replicated", lambda _snapshot: None)
     result = bkctl("autorecovery", "status", "-u", uri)
-    assert (result.code, "not all ledgers may have been counted" in result.err) == (9, True)
+    assert (result.code, "the count may be too low" in result.err) == (9, True)

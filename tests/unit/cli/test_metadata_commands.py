@@ -355,7 +355,7 @@ def test_bookie_format_refuses_at_once_while_the_bookie_responds(
     with ThreadedBookie(uri, tmp_path / "running", bookieId="b"):
         result = bkctl("bookie", "format", *init(uri, tmp_path, "--confirm", "b", bookie_id="b"))
     assert result.code == 4
-    assert result.err.splitlines()[1:] == ["bkctl: bookie b is registered and running; stop it first"]
+    assert result.err.splitlines() == ["bkctl: bookie b is registered and running; stop it first"]
 
 
 def test_bookie_format_waits_for_the_session_of_an_unresponsive_bookie(

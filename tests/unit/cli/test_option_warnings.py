@@ -141,7 +141,6 @@ def test_a_warning_does_not_fail_the_command(bkctl, uri, monkeypatch, line, warn
     ("line", "reason"),
     [
         ("ledger delete 1 234 --confirm 2 --filter ledger_id=1", "--filter would select only"),
-        ("shell recover b1:3181 -f --filter ledger_id=1", "--filter would select only"),
         ("ledger delete 1 234 --confirm 2 --limit 1 --dry-run", "--limit would select only"),
         ("ledger delete 1 234 --confirm 2 --query items[0]", "--query would select only"),
         ("ledger delete 1 234 --confirm 2 --query items[:1]", "--query would select only"),
@@ -166,6 +165,11 @@ def test_misleading_input_is_rejected_before_anything_happens(bkctl, four_bookie
     result = bkctl(*line.split(), "--yes", "-q")
     assert (result.code, result.out, reason in result.err) == (2, "", True), result
     assert len(items(bkctl("ledger", "list", "-o", "json"))) == 2
+
+
+def test_a_filter_is_rejected_if_a_shell_command_changes_the_cluster(bkctl, uri):
+    result = bkctl("-u", uri, "shell", "recover", "b1:3181", "-f", "--filter", "ledger_id=1")
+    assert (result.code, "--filter would select only" in result.err) == (2, True)
 
 
 @pytest.mark.parametrize(
