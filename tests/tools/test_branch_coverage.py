@@ -43,7 +43,7 @@ def test_a_bookie_and_its_index_process_save_their_coverage_before_a_kill(tmp_pa
     monkeypatch.setenv("PYTEST_CURRENT_TEST", "test_index.py::test")
     with Cluster(tmp_path, 1, uri=f"sqlite://{tmp_path}/metadata.db"):
         eventually(lambda: has_run(tmp_path, "storage/rocksdb/process.py", "receive(responses)"))
-    assert has_run(tmp_path, "storage/rocksdb/worker.py", "Engine(self._locate(")
+    assert has_run(tmp_path, "storage/rocksdb/worker.py", "engines[number] = Engine(")
 
 
 def test_runs_accumulate_despite_truncated_logs_and_unused_modules_count_as_missed(tmp_path):
