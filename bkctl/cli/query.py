@@ -33,6 +33,7 @@ def prepare_query(options: GlobalOptions) -> None:
 def query_text(expression: str, document: dict[str, Any], form: Output) -> str:
     """Return the formatted result of the expression. Raises BadInputError."""
     try:
+        _check_exclusions(jmespath.compile(expression).parsed, document.get("items"))
         result = jmespath.search(expression, document)
         text = json.dumps(result, separators=(",", ":"))
     except _ERRORS as error:
@@ -134,6 +135,31 @@ def _check_calls(tree: Any) -> None:
         parameters = Functions.FUNCTION_TABLE[name]["signature"]
         if count < len(parameters) or (count > len(parameters) and not parameters[-1].get("variadic")):
             raise ValueError(f"wrong number of arguments for {name}()")
+
+
+def _check_exclusions(tree: Any, items: list[dict[str, Any]] | None) -> None:
+    """Raise ValueError for a `!=` on the items that holds for all of them only because of a mistake."""
+    conditions = (
+        node["children"][2]
+        for node in _nodes(tree)
+        if node["type"] == "filter_projection" and node["children"][0].get("value") == "items"
+    )
+    waiting = list(conditions) if items else []
+    while waiting:
+        node = waiting.pop()
+        if node["type"] in ("and_expression", "or_expression", "not_expression"):
+            waiting += node["children"]
+        elif node["type"] == "comparator" and node["value"] == "ne":
+            _check_operands(node["children"], items or [])
+
+
+def _check_operands(operands: list[dict[str, Any]], items: list[dict[str, Any]]) -> None:
+    has_text = any(each["type"] == "literal" and isinstance(each["value"], str) for each in operands)
+    for name in (each["value"] for each in operands if each["type"] == "field"):
+        if not any(name in item for item in items):
+            raise ValueError(f"no item has the field {name}, and a text needs single quotes")
+        if has_text and any(isinstance(item.get(name), int | float) for item in items):
+            raise ValueError(f"{name} is no text, so its value needs backticks")
 
 
 def _invalid(error: Exception) -> BadInputError:

@@ -6,6 +6,7 @@ therefore never selects all rows or none, which matters because the result may b
 | Operator | Holds if the row's value |
 |---|---|
 | `=`, `!=` | equals the given one or is displayed like it; an empty value or `-` stands for a missing one |
+| `==`, `!==` | does so, even if the given text looks like syntax, such as a list or a pattern |
 | `<`, `<=`, `>`, `>=` | is ordered so; a missing value never is |
 | `~` | contains the given text, as stored or as displayed |
 
@@ -23,7 +24,7 @@ from bkctl.filters.quantities import is_duration
 from bkctl.filters.values import ValueType, parse_amount, parse_flag, parse_period, time_ms_of
 from bkctl.formats.long_names import natural_sort_key
 
-OPERATORS = "!=|<=|>=|==|=|<|>|~"
+OPERATORS = "!==|!=|<=|>=|==|=|<|>|~"
 UNKNOWN = "?"  # displays a missing amount that must not be mistaken for zero
 _CONDITION = re.compile(rf"([^<>=!~]++)({OPERATORS})(.*)", re.DOTALL)
 _ORDERS: dict[str, Callable[[Any, Any], bool]] = {
@@ -33,6 +34,7 @@ _ORDERS: dict[str, Callable[[Any, Any], bool]] = {
     ">=": operator.ge,
 }
 _DECORATION = re.compile(r"[^\w%./:+-]")  # spaces, thousands separators, bars and symbols
+_SYNTAX = re.compile(r"""^["']|[,*]|\w ?(?:!=|[<>~])|\s[\w-]++=""")  # quotes, lists, patterns and conditions
 _MISSING = ("", "-")
 _AMOUNTS = (ValueType.NUMBER, ValueType.SIZE)
 
@@ -97,7 +99,8 @@ class _Condition[R]:
     def __init__(self, expression: str, field: Field[R], symbol: str, text: str, now_ms: int) -> None:
         self._expression = expression
         self._field = field
-        self._symbol = "=" if symbol == "==" else symbol
+        self._is_literal = symbol.endswith("==")
+        self._symbol = symbol[:-1] if self._is_literal else symbol
         self._text = text.lower() if field.ignore_case else text
         self._typed = text
         self._now_ms = now_ms
@@ -108,6 +111,8 @@ class _Condition[R]:
         )
         if not text and not is_equality:
             raise self._error(f"a value must follow {symbol}")
+        if text.startswith(("=", "<", ">", "~")) and not self._is_literal and symbol != "~":
+            raise self._error(f"there is no operator {symbol}{text[0]}; use =, !=, <, >, <=, >= or ~")
         if not self._wants_missing:
             self._check_words()
             if field.type is not None and symbol != "~":
@@ -178,6 +183,12 @@ class _Condition[R]:
 
     def _text_test(self, order: Callable[[Any, Any], bool] | None) -> _ValueTest:
         if order is None:
+            # `=` must accept every displayed value, and selects no row after such a mistake.
+            if self._symbol == "!=" and not self._is_literal and _SYNTAX.search(self._typed):
+                raise BadInputError(
+                    "a value is one text, without quotes or wildcards; give each condition its own --filter,"
+                    " or use !== to exclude exactly this text"
+                )
             return lambda _value: False  # `_equals` compares the texts
         wanted, fold = natural_sort_key(self._text), str.lower if self._field.ignore_case else str
         return lambda value: order(natural_sort_key(fold(str(value))), wanted)

@@ -24,7 +24,7 @@ def check_column(column: Column, row: dict) -> None:
         return  # a corrupt time, such as one in the year 146140482, is shown as it is and cannot be typed
     for name, cell in (column.key, column.cell(row)), (column.title, column.plain_cell(row)):
         assert parse_condition(f"{name}={cell}", fields, 0)(row), f"{name}={cell} does not select {value!r}"
-        assert not parse_condition(f"{name}!={cell}", fields, 0)(row)
+        assert not parse_condition(f"{name}!=={cell}", fields, 0)(row)
     if value is None:
         return
     found, declared = ValueType.of(value), column.value_type

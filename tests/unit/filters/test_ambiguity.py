@@ -3,7 +3,8 @@
 import pytest
 
 from bkctl.errors import BadInputError
-from bkctl.filters.conditions import require_unambiguous
+from bkctl.filters.conditions import Field, parse_condition, require_unambiguous
+from bkctl.filters.values import ValueType
 
 KEYS = ("ledger_id", "ctime", "age")
 
@@ -24,3 +25,25 @@ def test_an_ambiguous_condition_is_rejected(condition, advice):
 @pytest.mark.parametrize("condition", ["ctime > 2026-01-31", "age > 30d", "age > 0", "ledger_id > 1,000"])
 def test_a_clear_condition_is_accepted(condition):
     assert require_unambiguous(*condition.split(), KEYS) is None
+
+
+def selected(condition, value_type):
+    holds = parse_condition(condition, [Field(("owner",), str, value_type)], 0)
+    return [owner for owner in ("a", "b", "a,b", "stream a") if holds(owner)]
+
+
+@pytest.mark.parametrize("value_type", [ValueType.TEXT, None])
+@pytest.mark.parametrize(
+    "rest", ["!=a,b", '!="a"', "!=a*", "!=a age>30d", "!=a and state=open", "<>a", "=~a"]
+)
+def test_a_text_that_looks_like_syntax_is_rejected(rest, value_type):
+    with pytest.raises(BadInputError, match=r"exactly this text|there is no operator"):
+        selected(f"owner{rest}", value_type)
+
+
+@pytest.mark.parametrize(
+    ("rest", "owners"),
+    [("=a,b", ["a,b"]), ("!==a,b", ["a", "b", "stream a"]), ("=stream a", ["stream a"]), ("~,", ["a,b"])],
+)
+def test_any_text_can_be_selected(rest, owners):
+    assert selected(f"owner{rest}", ValueType.TEXT) == owners
