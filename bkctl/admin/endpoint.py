@@ -61,10 +61,9 @@ class AdminEndpoint:
     async def grpc_headers(self, timeout_s: float) -> dict[str, str]:
         """Return `headers`, but prefer the token that a bookie on this machine offers to its owner.
 
-        A process without any credentials stays anonymous, as it does on the bookie port.
+        A process without a client file or a bookie's configuration stays anonymous.
         """
-        credentials = self.access or process_access()
-        may_be_owner = credentials is not None and credentials.has_credentials and self.proxy is None
+        may_be_owner = (self.access or process_access()) is not None and self.proxy is None
         if may_be_owner and (token := await request_token(self.address, timeout_s)):
             return {"Authorization": f"Bearer {token}"}
         return self.headers

@@ -60,13 +60,18 @@ def check_rejected_clients(settings: BookieSettings) -> list[Check]:
             " shells that lack tlsProviderFactoryClass; enable TLS for them, or admit them without a"
             " certificate with bkctl.tlsRequired=false"
         )
-    has_own_rules = settings.admin_tokens or settings.rights_file or settings.http_ca
+    anonymous = []
+    if settings.http_enabled and not settings.http_ca:
+        anonymous.append("the HTTP admin API, such as curl, pulsarctl and Kubernetes operators")
+    if settings.admin_enabled and not settings.grpc_ca:
+        anonymous.append("the gRPC admin service, which are bkctl's commands unless this user runs them here")
     is_default = is_auto(settings.reject_unauthenticated)
-    if settings.http_enabled and is_default and not has_own_rules and involves_credentials(settings):
+    has_own_rules = settings.admin_tokens or settings.rights_file
+    if anonymous and is_default and not has_own_rules and involves_credentials(settings):
         rejected["bkctl.refuseStrangers"] = (
-            "the bookie uses credentials, so the HTTP admin API rejects anonymous clients, such as curl,"
-            " pulsarctl and Kubernetes operators, except for the probes, the metrics and the state; give"
-            " them tokens with bkctl.adminTokens, or admit every client with bkctl.refuseStrangers=false"
+            "the bookie uses credentials, so except for the probes, the metrics and the state, it rejects"
+            f" anonymous clients of {', and of '.join(anonymous)}; give them tokens with bkctl.adminTokens,"
+            " or admit every client with bkctl.refuseStrangers=false"
         )
     return [Check(CheckArea.CONF, "clients", CheckState.INFO, key, text) for key, text in rejected.items()]
 

@@ -83,6 +83,11 @@ def test_any_credentials_close_the_admin_services_unless_the_operator_opens_them
     assert "bkctl.refuseStrangers" not in [each.subject for each in check_rejected_clients(opened)]
 
 
+def test_doctor_names_the_grpc_clients_of_a_bookie_without_http() -> None:
+    (check,) = check_rejected_clients(BookieSettings(zk_user="bookie"))
+    assert ("gRPC" in check.detail, "HTTP" in check.detail) == (True, False)
+
+
 def test_the_credentials_of_the_context_count_too() -> None:
     set_process_access(AccessSettings(zk_user="bookkeeper"))
     assert not admits(load_bookie_settings(None, HTTP), LOCAL)
@@ -137,7 +142,7 @@ async def test_a_bookie_with_passwords_serves_its_owner_but_no_anonymous_local_c
             with pytest.raises(UnauthorizedAccessError, match="as root or as its user"):
                 await anonymous.describe()
 
-        operator = AdminEndpoint(admin_address(server), access=AccessSettings(jaas_file="jaas.conf"))
+        operator = AdminEndpoint(admin_address(server), access=AccessSettings())
         async with AdminClient(operator, timeout_s=60) as owner:
             assert (await owner.set_read_only(True)).read_only_reasons
         assert not await request_token(Address("other-host", operator.address.port), 60)
