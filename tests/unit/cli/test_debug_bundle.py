@@ -140,3 +140,13 @@ def test_a_bookie_without_http_has_metrics_too(
         metrics = json.load(archive.extractfile(name))
     assert metrics["uptime_s"] > 0
     assert metrics["journals"]
+
+
+@pytest.mark.slow
+def test_a_wrapped_value_and_an_inline_comment_are_hidden(bkctl: Bkctl, tmp_path: Path) -> None:
+    conf, file = tmp_path / "bookie.conf", tmp_path / "bundle.tar.gz"
+    conf.write_text("pluginKey=first\nWrappedTr0ub4dor==\nbookieId=b1 # was InlineTr0ub4dor\n")
+    bkctl("debug", "bundle", "-c", str(conf), "--to", str(file))
+    with tarfile.open(file) as archive:
+        texts = [archive.extractfile(each).read() for each in archive if each.isfile()]
+    assert (b"pluginKey" in b"".join(texts), b"Tr0ub4dor" in b"".join(texts)) == (True, False)

@@ -203,7 +203,9 @@ def _secrets(found: "ConfigValues | None") -> list[str]:
             with contextlib.suppress(BadInputError):  # an unresolved reference
                 said[key] += [found.resolved([each]) for each in values]
             if not _is_known(key) and not found.refers_to(key):  # the referring key decides otherwise
-                suspects += said[key]
+                # A key without a value may be the rest of a secret that was wrapped without a backslash.
+                suspects += said[key] if any(each.strip("=") for each in said[key]) else [key]
+            suspects += (each.partition(" #")[2].strip() for each in said[key])  # meant as a comment
     return secrets_in(said | {name: [value] for name, value in os.environ.items()}, suspects)
 
 
