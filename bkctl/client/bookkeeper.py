@@ -572,6 +572,8 @@ class BookKeeper:
         """
         ledger_id = LedgerId(ledger_id)
         metadata, digester = await self._read_metadata(ledger_id, password)
+        if not metadata.value.closed:  # releases up to 0.8.0 have left a killed import open
+            reject_unfinished_import(ledger_id, metadata.value)
         return await self._recover(ledger_id, metadata, digester, on_progress=on_progress)
 
     @_checked_access

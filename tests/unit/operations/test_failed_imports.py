@@ -16,6 +16,7 @@ from bkctl.operations.ledgers import import_
 from bkctl.operations.ledgers.archive import ArchiveWriter, read_archive
 from bkctl.operations.ledgers.discard import discard_if_empty, discard_ledger
 from bkctl.operations.ledgers.reading import open_reader
+from bkctl.types import MetadataState
 from tests.unit.operations.sqlite_cluster import EMPTY, bookie, read_ledger, stored_ids
 
 pytestmark = pytest.mark.slow
@@ -108,7 +109,7 @@ async def test_a_recovery_does_not_shorten_a_killed_import(uri, tmp_path, new_id
         assert await contents(uri) == [*PAYLOADS.values()]
 
 
-@pytest.mark.parametrize("step", ["none", "fence_ledger", "recover_ledger"])
+@pytest.mark.parametrize("step", ["none", "fenced", "recovered"])
 async def test_the_open_or_recovered_ledger_of_an_earlier_release_is_completed(uri, tmp_path, step):
     (*_, (archived, _)) = read_archive(archive())
     marker = hashlib.sha256(ledger_metadata.encode(archived.metadata)).hexdigest().encode()
@@ -122,8 +123,14 @@ async def test_the_open_or_recovered_ledger_of_an_earlier_release_is_completed(u
         )
         await writer.append_many(PAYLOADS[71][:2])
         await writer.abort()
+        with pytest.raises(ReadError, match="its import has not finished"):
+            await client.recover_ledger(71)
         if step != "none":
-            await getattr(client, step)(71)
+            fenced = (await client.fence_ledger(71)).metadata
+        if step == "recovered":  # as by the Java client
+            end = {"last_entry_id": 1, "length": sum(map(len, PAYLOADS[71][:2]))}
+            closed = replace(fenced.value, state=MetadataState.CLOSED, **end)
+            await client.metadata.ledgers.write(71, closed, fenced.version)
         assert [each.state for each in (await run_import(client)).ledgers] == ["imported"] * 2
         assert await contents(uri) == [*PAYLOADS.values()]
 
