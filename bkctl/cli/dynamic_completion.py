@@ -181,9 +181,9 @@ def _refresh(path: Path, kind: str, context: "Context") -> None:
     import fcntl
 
     from bkctl.cli.context import configure_client_security
-    from bkctl.runtime.files import replace_file
+    from bkctl.runtime.files import create_private_directory, replace_file
 
-    path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+    create_private_directory(path.parent)
     with path.with_suffix(".lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)  # another child may already be refreshing
         try:

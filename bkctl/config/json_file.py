@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from bkctl.formats.bounded_json import parse_json
-from bkctl.runtime.files import open_private, replace_file
+from bkctl.runtime.files import create_private_directory, open_private, replace_file
 from bkctl.runtime.text import decode, format_bytes
 
 _BYTES_MAX = 1 << 20
@@ -51,7 +51,7 @@ def write_object(path: Path, document: Mapping[str, Any], *, sync: bool = True) 
 @contextmanager
 def locked(path: Path) -> Iterator[None]:
     """Exclude other processes that edit this file, and create its directory. Raises OSError."""
-    path.parent.mkdir(0o700, parents=True, exist_ok=True)
+    create_private_directory(path.parent)
     with open(path.with_suffix(".lock"), "w", opener=open_private) as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         yield

@@ -38,7 +38,7 @@ from bkctl.localcluster.tls import bookie_conf
 from bkctl.runtime import running_time
 from bkctl.runtime.advice import Command
 from bkctl.runtime.backoff import Backoff
-from bkctl.runtime.files import open_private
+from bkctl.runtime.files import create_private_directory, open_private
 from bkctl.runtime.memory_limit import find_memory_limit
 from bkctl.runtime.paths import path_exists
 from bkctl.runtime.tasks import cancel, run_all
@@ -126,7 +126,7 @@ class LocalBookie:
 
         Raises BookieStartError if it exits or is not ready in time.
         """
-        self._data.mkdir(0o700, parents=True, exist_ok=True)
+        create_private_directory(self._data)
         began = time.monotonic()
         child = child_bkctl(self._words(count), None)
         if self._confine is not None:
@@ -401,7 +401,7 @@ def plan_cluster(
 
     Raises ConflictError if the cluster is running, and BadInputError if `count` is below the existing number.
     """
-    directory.mkdir(0o700, parents=True, exist_ok=True)
+    create_private_directory(directory)
     known: tuple[BookieState, ...] = ()
     try:
         old = read_state(directory)

@@ -17,7 +17,7 @@ from bkctl.config import file as config_file
 from bkctl.config.bookie import BookieSettings
 from bkctl.errors import BadInputError, BookieExitCode, BookieStartError, MetadataStoreError
 from bkctl.formats.small_files import LOST_AND_FOUND
-from bkctl.runtime.files import replace_file
+from bkctl.runtime.files import create_private_directory, replace_file
 from bkctl.runtime.paths import path_exists
 from bkctl.runtime.user_directories import user_directory
 
@@ -65,7 +65,7 @@ class Standalone:
             _SHARED_DISK: "true",
         }
         try:
-            self.directory.mkdir(0o700, parents=True, exist_ok=True)
+            create_private_directory(self.directory)
             if not path_exists(self.conf):
                 lines = "".join(f"{key}={value}\n" for key, value in settings.items())
                 replace_file(self.conf, f"# The settings of the standalone bookie.\n{lines}")

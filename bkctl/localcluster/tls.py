@@ -11,7 +11,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 
 from bkctl.runtime.advice import Command
-from bkctl.runtime.files import replace_file
+from bkctl.runtime.files import create_private_directory, replace_file
 from bkctl.runtime.paths import path_exists
 
 _BOOKIE_CONF = "bookie.conf"
@@ -31,7 +31,7 @@ def secure(directory: Path) -> None:
     from bkctl.config.file import set_values
     from bkctl.security.ca_directory import CaDirectory
 
-    directory.mkdir(0o700, parents=True, exist_ok=True)
+    create_private_directory(directory)
     ca_directory = CaDirectory(directory / "certificates", datetime.now(UTC))
     ca_directory.ensure_certificate("bookie", ["localhost", "127.0.0.1"], "bookie")
     ca_directory.ensure_certificate("operator", role="operators")

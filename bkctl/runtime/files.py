@@ -10,6 +10,13 @@ def open_private(path: str | Path, flags: int) -> int:
     return os.open(path, flags, 0o600)
 
 
+def create_private_directory(path: Path) -> None:
+    """Create a directory unless it exists. Unlike with `Path.mkdir`, its new parents are private too."""
+    if not os.path.lexists(path.parent):
+        create_private_directory(path.parent)
+    path.mkdir(0o700, exist_ok=True)
+
+
 def replace_file(
     path: Path,
     content: str | bytes,

@@ -21,7 +21,7 @@ from cryptography import x509
 
 from bkctl.errors import BadInputError
 from bkctl.runtime.advice import PROGRAM
-from bkctl.runtime.files import replace_file
+from bkctl.runtime.files import create_private_directory, replace_file
 from bkctl.runtime.paths import path_exists
 from bkctl.security.ca import CertificateAuthority, check_names
 
@@ -47,7 +47,7 @@ class CaDirectory:
     def __init__(self, path: Path, now: datetime) -> None:
         self.path = path
         self._now = now
-        path.mkdir(mode=0o700, parents=True, exist_ok=True)
+        create_private_directory(path)
         self._authority = self._own_authority()
         self.password = self._own_password()
 

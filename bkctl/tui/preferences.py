@@ -6,6 +6,7 @@ from pathlib import Path
 from typing import Any
 
 from bkctl.config.json_file import find_mistakes, read_object, write_object
+from bkctl.runtime.files import create_private_directory
 from bkctl.runtime.user_directories import user_directory
 from bkctl.tui.feed import REFRESH_MS_MAX, REFRESH_MS_MIN
 from bkctl.tui.palette import PALETTES
@@ -53,7 +54,7 @@ class Preferences:
         except ValueError as error:
             raise OSError(f"cannot read {self.path}: {error}") from error
         choices = self.choices()
-        self.path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+        create_private_directory(self.path.parent)
         write_object(self.path, _merged(document, self.saved, choices), sync=False)
         self.saved = choices
 

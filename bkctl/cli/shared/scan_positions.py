@@ -9,7 +9,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from bkctl.runtime.files import replace_file
+from bkctl.runtime.files import create_private_directory, replace_file
 from bkctl.runtime.user_directories import user_directory
 
 if TYPE_CHECKING:
@@ -37,7 +37,7 @@ def save_position(cluster: str, position: "ScanPosition") -> None:
         return
     path = _path()
     with suppress(OSError):
-        path.parent.mkdir(0o700, parents=True, exist_ok=True)
+        create_private_directory(path.parent)
         replace_file(path, json.dumps(positions), sync=False)
 
 

@@ -59,7 +59,7 @@ from bkctl.metadata.cluster import read_instance_id
 from bkctl.metadata.recording_tree import NodeChange
 from bkctl.operations.metadata.changes import RecordedChange
 from bkctl.operations.progress import ProgressCallback, notify
-from bkctl.runtime.files import sync_directory
+from bkctl.runtime.files import create_private_directory, sync_directory
 from bkctl.runtime.threads import in_thread
 from bkctl.runtime.timestamps import iso_time, now_ms
 from bkctl.runtime.user_directories import user_directory
@@ -104,7 +104,7 @@ def create_undo_directory() -> Path:
     """Create and return a private, writable directory for the undo log. Raises OSError."""
     directory = undo_directory()
     try:
-        directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+        create_private_directory(directory)
         if os.access(directory, os.W_OK):
             return directory
         raise PermissionError(errno.EACCES, os.strerror(errno.EACCES), str(directory))

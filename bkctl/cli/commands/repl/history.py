@@ -5,7 +5,7 @@ import re
 from contextlib import suppress
 from pathlib import Path
 
-from bkctl.runtime.files import replace_file
+from bkctl.runtime.files import create_private_directory, replace_file
 from bkctl.runtime.user_directories import user_directory
 
 LINES_MAX = 10_000
@@ -48,6 +48,6 @@ def append_history(line: str) -> None:
     """Append a line at once, so that neither another shell nor a crash loses it."""
     path = history_path()
     with suppress(OSError):  # the shell is useful without a history
-        path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+        create_private_directory(path.parent)
         with open(path, "ab", opener=lambda name, flags: os.open(name, flags, 0o600)) as file:
             file.write(f"{line}\n".encode(errors="replace"))
