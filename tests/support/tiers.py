@@ -50,7 +50,7 @@ _NOT_COMPILED = "  make test          the C extension, once a C23 compiler and P
 _RELEASED = TESTS / "released"
 _NEWEST = max(int(path.name[1:]) for path in _RELEASED.glob("v[0-9]*"))
 _RELEASED_IN_DEFAULT_TIER = re.compile(
-    rf"test_(offered|python_api)\.py::|::test_(every_ledger_is_read|a_program_writes)\w+\[v(1|{_NEWEST})\]"
+    rf"test_(offered|python_api)\.py::|::test_every_ledger_is_read\w+\[v(1|{_NEWEST})\]"
 )
 
 

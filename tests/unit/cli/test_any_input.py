@@ -20,6 +20,8 @@ from bkctl.runtime.redaction import redact
 from bkctl.security import credentials, jaas, permissions, tokens
 from tests.support.cpu_limit import cpu_limit
 
+pytestmark = pytest.mark.slow
+
 NOW_MS = 1_800_000_000_000
 LIMIT_S = 10  # the long inputs need less than a second, and minutes if they are parsed in quadratic time
 LONG = 200_000

@@ -15,6 +15,8 @@ from tests.unit.cli.inspection_helpers import flip
 from tests.unit.cli.results import items
 from tests.unit.inspection.scripted_cluster import scripted_cluster
 
+pytestmark = pytest.mark.slow
+
 PAYLOADS = [b"%d" % n for n in range(10)]
 OPEN, IN_RECOVERY = MetadataState.OPEN, MetadataState.IN_RECOVERY
 

@@ -21,6 +21,8 @@ from bkctl.runtime.advice import Command, quote, readdress
 from tests.support.format_check import check_formats, printed
 from tests.unit.cli.terminal_output import terminal
 
+pytestmark = pytest.mark.slow
+
 __all__ = ["terminal"]  # fixtures
 
 REVERSED = "a\u202eb[red]"

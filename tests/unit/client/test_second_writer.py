@@ -10,7 +10,7 @@ from bkctl.wire.events import Contents
 from tests.support.packing import pack_entries
 from tests.unit.client.fake_cluster import FakeCluster, payloads
 
-pytestmark = [pytest.mark.instant, pytest.mark.fault("F86")]
+pytestmark = [pytest.mark.instant, pytest.mark.fault("F86"), pytest.mark.slow]
 
 
 def _replace_replica(cluster: FakeCluster, ledger, index: int, count: int) -> None:
