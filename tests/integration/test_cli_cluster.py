@@ -164,8 +164,8 @@ def test_detached_clusters_run_until_down(bkctl: CommandLine) -> None:
     started = bkctl.run("cluster", "up", "-d", "-n", "1", "--no-autorecovery", "-o", "json")
     (cluster,) = json.loads(started.stdout)["items"]
     bookies = children(cluster["pid"])
-    assert not any("autoRecovery" in word for word in bookies[0].cmdline())
     try:
+        assert any(word.endswith("autoRecoveryDaemonEnabled=false") for word in bookies[0].cmdline())
         assert bkctl.run("bookie", "list", "-o", "name").stdout.decode().split() == cluster["bookies"]
         assert b"stop it and delete its data with: bkctl cluster down" in started.stderr
         down = bkctl.run("cluster", "down")

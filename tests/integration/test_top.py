@@ -90,12 +90,12 @@ def test_a_bookie_dies_under_a_writer_and_the_view_shows_it(
     uri: str,
     tmp_path: Path,
 ) -> None:
-    """1. All is well.  2. The ledger that is written.  3. One of its bookies is killed: down, another
-    ensemble, an event.  4. Keys and sizes.  5. The terminal is as it was before."""
+    """1. Only autorecovery is missing.  2. The ledger that is written.  3. One of its bookies is killed:
+    down, another ensemble, an event.  4. Keys and sizes.  5. The terminal is as it was before."""
     kept = tmp_path / "kept.jsonl"
     command = top("-u", uri, "--refresh", "1", "--record", str(kept))
     with Terminal(command, 100, 30, environment(tmp_path)) as terminal:
-        terminal.shows("● ok", "4 rw", "autorecovery is not running", "ENSEMBLE")
+        terminal.shows("! degraded", "4 rw", "autorecovery is not running", "ENSEMBLE")
         terminal.press("4")
         terminal.shows("open", "3/3/2")
         terminal.press("Enter")

@@ -72,7 +72,7 @@ def test_a_lost_bookie_is_decommissioned(uri, tmp_path):
             choose(terminal, f"bookie decommission {victim.name} --if-down")
             confirm(terminal, "[y/N]")
             close(terminal)
-            terminal.shows("This problem is resolved", "● ok")
+            terminal.shows("This problem is resolved", "! degraded")  # it has no autorecovery
         assert victim.name not in run(uri, "ledger", "show", "0")[0]["segments"][0]["ensemble"]
         run(uri, "ledger", "verify", "0")
 

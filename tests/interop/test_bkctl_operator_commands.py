@@ -62,7 +62,7 @@ def test_a_java_cluster_lacks_only_autorecovery(bkctl: Commands) -> None:
     assert (code, [row["code"] for row in rows]) == (ExitCode.DEGRADED, ["AUDITOR_MISSING"])
     assert told(bkctl, "health", "--mute", "AUDITOR_MISSING")[0] == ExitCode.DONE
     [status] = told(bkctl, "cluster", "status")[1]
-    assert (status["state"], status["writable"], status["down"]) == ("ok", len(NAMES), 0)
+    assert (status["state"], status["writable"], status["down"]) == ("degraded", len(NAMES), 0)
 
 
 def test_df_events_and_the_live_view_cover_java_bookies(bkctl: Commands) -> None:
