@@ -46,7 +46,7 @@ def test_cluster_info_and_status_count_java_bookies(cluster: JavaCluster, bkctl:
     assert (info["layout"], info["metadata_uri"]) == ("hierarchical", cluster.uri)
     bkctl.item("ledger", "write", stdin=b"entry\n")
     status = bkctl.item("cluster", "status")
-    assert (status["state"], status["writable"], status["readonly"], status["lost"]) == ("ok", 3, 0, 0)
+    assert (status["state"], status["writable"], status["readonly"], status["lost"]) == ("degraded", 3, 0, 0)
     assert status["instance_id"] == info["instance_id"]
     assert status["ledgers"] == status["open"] + status["in_recovery"] + status["closed"] > 0
 

@@ -65,7 +65,7 @@ def test_java_never_reads_an_unfinished_import_as_a_ledger(
 
         _kill_import(ours, uri, archive, copy := LedgerId(original + 1), "--new-ids")
         assert java.recover(copy) == _COUNT - 1
-        with pytest.raises(JavaError, match="NoSuch(Entry|Ledger)"):
+        with pytest.raises(JavaError, match=r"NoSuch(Entry|Ledger)"):
             java.see(copy)
         assert state_after("--new-ids") == b"imported"
         assert java.see(copy) == whole
