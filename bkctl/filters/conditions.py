@@ -34,7 +34,8 @@ _ORDERS: dict[str, Callable[[Any, Any], bool]] = {
     ">=": operator.ge,
 }
 _DECORATION = re.compile(r"[^\w%./:+-]")  # spaces, thousands separators, bars and symbols
-_SYNTAX = re.compile(r"""^["']|[,*]|\w ?(?:!=|[<>~])|\s[\w-]++=""")  # quotes, lists, patterns and conditions
+# Quotes, lists, patterns and conditions. The commas of a DLSN or a sentence separate no values.
+_SYNTAX = re.compile(r"""^["']|,(?![\d ])|\*|\w ?(?:!=|[<>~])|\s[\w-]++=""")
 _MISSING = ("", "-")
 _AMOUNTS = (ValueType.NUMBER, ValueType.SIZE)
 
