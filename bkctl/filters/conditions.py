@@ -35,7 +35,7 @@ _ORDERS: dict[str, Callable[[Any, Any], bool]] = {
 }
 _DECORATION = re.compile(r"[^\w%./:+-]")  # spaces, thousands separators, bars and symbols
 # Quotes, lists, patterns and conditions. The commas of a DLSN or a sentence separate no values.
-_SYNTAX = re.compile(r"""^["']|,(?![\d ])|\*|\w ?(?:!=|[<>~])|\s[\w-]++=""")
+_SYNTAX = re.compile(r"""^["']|,(?![\d ])|:\d+,\d|\*|\w ?(?:!=|[<>~])|\s[\w-]++=""")
 _MISSING = ("", "-")
 _AMOUNTS = (ValueType.NUMBER, ValueType.SIZE)
 

@@ -34,7 +34,8 @@ def selected(condition, value_type):
 
 @pytest.mark.parametrize("value_type", [ValueType.TEXT, None])
 @pytest.mark.parametrize(
-    "rest", ["!=a,b", '!="a"', "!=a*", "!=a age>30d", "!=a and state=open", "<>a", "=~a"]
+    "rest",
+    ["!=a,b", "!=1.2.3.4:5,1.2.3.6:5", '!="a"', "!=a*", "!=a age>30d", "!=a and state=open", "<>a", "=~a"],
 )
 def test_a_text_that_looks_like_syntax_is_rejected(rest, value_type):
     with pytest.raises(BadInputError, match=r"exactly this text|there is no operator"):
