@@ -34,8 +34,8 @@ _ORDERS: dict[str, Callable[[Any, Any], bool]] = {
     ">=": operator.ge,
 }
 _DECORATION = re.compile(r"[^\w%./:+-]")  # spaces, thousands separators, bars and symbols
-# Quotes, lists, patterns and conditions. The commas of a DLSN or a sentence separate no values.
-_SYNTAX = re.compile(r"""^["']|,(?![\d ])|:\d+,\d|\*|\w ?(?:!=|[<>~])|\s[\w-]++=""")
+_SYNTAX = re.compile(r"""^["']|[,*]|\w ?(?:!=|[<>~])|\s[\w-]++=""")  # quotes, lists, patterns, conditions
+_DLSN = re.compile(r"\d++,\d++,\d++")
 _MISSING = ("", "-")
 _AMOUNTS = (ValueType.NUMBER, ValueType.SIZE)
 
@@ -176,19 +176,20 @@ class _Condition[R]:
                 flag = parse_flag(self._typed)
                 return lambda value: value is flag
             case ValueType.TEXT | ValueType.LIST:
-                return self._text_test(order)
+                return self._text_test(order, value_type)
             case ValueType.TIME:
                 return _time_test(order, *parse_period(self._typed, self._now_ms))
         amount, compare = parse_amount(self._typed, value_type), order or operator.eq
         return lambda value: isinstance(value, int | float) and compare(value, amount)
 
-    def _text_test(self, order: Callable[[Any, Any], bool] | None) -> _ValueTest:
+    def _text_test(self, order: Callable[[Any, Any], bool] | None, value_type: ValueType) -> _ValueTest:
         if order is None:
-            # `=` must accept every displayed value, and selects no row after such a mistake.
-            if self._symbol == "!=" and not self._is_literal and _SYNTAX.search(self._typed):
+            is_whole_list = value_type is ValueType.LIST and self._symbol == "="
+            is_one_value = self._is_literal or is_whole_list or _DLSN.fullmatch(self._typed)
+            if not is_one_value and _SYNTAX.search(self._typed):
                 raise BadInputError(
-                    "a value is one text, without quotes or wildcards; give each condition its own --filter,"
-                    " or use !== to exclude exactly this text"
+                    "a value is one text, without lists, quotes or wildcards; give each condition its own"
+                    f" --filter, or use {self._symbol}= for exactly this text"
                 )
             return lambda _value: False  # `_equals` compares the texts
         wanted, fold = natural_sort_key(self._text), str.lower if self._field.ignore_case else str

@@ -25,6 +25,7 @@ class ValueType(enum.Enum):
     LIST = "a list"  # or a mapping
     FLAG = "yes or no"
     NUMBER = "a number"
+    ENTRY_ID = "an entry id"  # a number, of which -1 is displayed as `none`
     SIZE = "a size"  # in bytes
     RATIO = "a percentage"  # from 0 to 1
     SECONDS = "a duration in seconds"
@@ -52,6 +53,8 @@ def parse_flag(text: str) -> bool:
 
 def parse_amount(text: str, value_type: ValueType) -> float:
     """Parse a value of one of the numeric types, in the unit of its column. Raises BadInputError."""
+    if value_type is ValueType.ENTRY_ID:
+        return -1 if text.lower() == "none" else parse_amount(text, ValueType.NUMBER)
     word = text.replace(",", "") if _GROUPED.fullmatch(text) else text
     word = re.sub(r"/[sd]$", "", word.removeprefix("+"))
     if word.startswith("-") and word[1:2] not in ("-", "+"):

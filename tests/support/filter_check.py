@@ -23,7 +23,8 @@ def check_column(column: Column, row: dict) -> None:
     if value is not None and column.value_type is ValueType.TIME and time_ms_of(value) is None:
         return  # a corrupt time, such as one in the year 146140482, is shown as it is and cannot be typed
     for name, cell in (column.key, column.cell(row)), (column.title, column.plain_cell(row)):
-        assert parse_condition(f"{name}={cell}", fields, 0)(row), f"{name}={cell} does not select {value!r}"
+        symbol = "==" if isinstance(value, str) else "="  # a text may look like a list or a pattern
+        assert parse_condition(f"{name}{symbol}{cell}", fields, 0)(row), f"{cell} does not select {value!r}"
         assert not parse_condition(f"{name}!=={cell}", fields, 0)(row)
     if value is None:
         return

@@ -218,7 +218,7 @@ class LedgerScreen(View):
             Column("state", "STATE", 7, self._condition, self._state, current=True),
             Column(
                 "lac", "LAC", 10, lambda r: r.lac.value,
-                lambda r, p, w: numbers.entry_id(r.lac.value, w), right=True, type=ValueType.NUMBER,
+                lambda r, p, w: numbers.entry_id(r.lac.value, w), right=True, type=ValueType.ENTRY_ID,
             ),
             Column(
                 "lag", "LAG", 5, self._lag,

@@ -225,7 +225,7 @@ class Overview(View):
             ),
             Column(
                 "lac", "LAC", 10, lambda r: r.lac, lambda r, p, w: numbers.entry_id(r.lac, w), right=True,
-                type=ValueType.NUMBER,
+                type=ValueType.ENTRY_ID,
             ),
             Column(
                 "quorums", "E/Qw/Qa", 7, lambda r: r.ensemble_size,

@@ -78,8 +78,8 @@ def padded(value):
 
 def holds(row, key, symbol, wanted):
     value = "-" if is_missing(row.get(key)) else row[key]
-    if symbol in ("=", "!="):
-        return (value == wanted) == (symbol == "=")
+    if symbol in ("==", "!=="):
+        return (value == wanted) == (symbol == "==")
     return value != "-" and (value < wanted if symbol == "<" else value >= wanted)
 
 
@@ -92,7 +92,7 @@ def random_choice(chance, rows, keys):
     sample, key, queried = chance.choice(rows or [{}]), chance.choice(keys), chance.choice(keys[1:] or keys)
     value = "-" if is_missing(sample.get(key)) else sample[key]
     return Choice(
-        (key, chance.choice(["<", ">="] if isinstance(value, int) else ["=", "!="]), value),
+        (key, chance.choice(["<", ">="] if isinstance(value, int) else ["==", "!=="]), value),
         chance.choice(["", "-"]) + chance.choice(keys),
         chance.randint(1, max(len(rows) - 1, 1)),
         tuple(chance.sample(keys, chance.randint(1, len(keys)))),

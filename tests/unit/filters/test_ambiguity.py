@@ -29,22 +29,34 @@ def test_a_clear_condition_is_accepted(condition):
 
 def selected(condition, value_type):
     holds = parse_condition(condition, [Field(("owner",), str, value_type)], 0)
-    return [owner for owner in ("a", "b", "a,b", "stream a") if holds(owner)]
+    return [owner for owner in ("a", "b", "a,b", "1,0,0", "stream a") if holds(owner)]
 
 
 @pytest.mark.parametrize("value_type", [ValueType.TEXT, None])
+@pytest.mark.parametrize("symbol", ["=", "!="])
 @pytest.mark.parametrize(
-    "rest",
-    ["!=a,b", "!=1.2.3.4:5,1.2.3.6:5", '!="a"', "!=a*", "!=a age>30d", "!=a and state=open", "<>a", "=~a"],
+    "text", ["a,b", "a, b", "a,1", "1.2.3.4:5,1.2.3.6:5", '"a"', "a*", "a age>30d", "a and state=open"]
 )
-def test_a_text_that_looks_like_syntax_is_rejected(rest, value_type):
-    with pytest.raises(BadInputError, match=r"exactly this text|there is no operator"):
-        selected(f"owner{rest}", value_type)
+def test_a_text_that_looks_like_syntax_is_rejected(symbol, text, value_type):
+    with pytest.raises(BadInputError, match=f"use {symbol}= for exactly this text"):
+        selected(f"owner{symbol}{text}", value_type)
+
+
+@pytest.mark.parametrize("condition", ["owner<>a", "owner=~a"])
+def test_an_operator_of_another_language_is_rejected(condition):
+    with pytest.raises(BadInputError, match="there is no operator"):
+        selected(condition, ValueType.TEXT)
 
 
 @pytest.mark.parametrize(
     ("rest", "owners"),
-    [("=a,b", ["a,b"]), ("!==a,b", ["a", "b", "stream a"]), ("=stream a", ["stream a"]), ("~,", ["a,b"])],
+    [
+        ("==a,b", ["a,b"]),
+        ("!==a,b", ["a", "b", "1,0,0", "stream a"]),
+        ("=stream a", ["stream a"]),
+        ("=1,0,0", ["1,0,0"]),
+        ("~a,", ["a,b"]),
+    ],
 )
 def test_any_text_can_be_selected(rest, owners):
     assert selected(f"owner{rest}", ValueType.TEXT) == owners
