@@ -228,7 +228,7 @@ spec:
         - name: autorecovery
           image: @{image}
           imagePullPolicy: IfNotPresent
-          # The delay covers the restart of a pod. In an existing cluster, use `bkctl autorecovery delay`.
+          # The default delay covers the restart of a pod. To change it, use `bkctl autorecovery delay`.
           args: [autorecovery, start]
           env:
             - name: BKCTL_METADATA_URI
