@@ -41,7 +41,7 @@ from bkctl.errors import (
 )
 from bkctl.formats.entry import Digester, read_header
 from bkctl.formats.entry_set import EntrySet
-from bkctl.formats.ledger_identity import IMPORTING_KEY
+from bkctl.formats.ledger_metadata import IMPORTING_KEY
 from bkctl.formats.loss_record import KEY as LOSS_RECORD_KEY
 from bkctl.formats.loss_record import LossRecord
 from bkctl.metadata.ledgers import LedgerManager

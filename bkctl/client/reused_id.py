@@ -22,7 +22,7 @@ from bkctl.errors import (
     LedgerFencedError,
     NotEnoughBookiesError,
 )
-from bkctl.formats.ledger_identity import IMPORTING_KEY
+from bkctl.formats.ledger_metadata import IMPORTING_KEY
 from bkctl.metadata.deletion_pause import are_deletions_paused
 from bkctl.metadata.store import MetadataStore
 from bkctl.quorum.schedule import RoundRobinSchedule

@@ -19,10 +19,8 @@ from dataclasses import dataclass
 from struct import Struct
 
 from bkctl.errors import CorruptDataError
+from bkctl.formats.ledger_metadata import is_unfinished_import
 from bkctl.types import LedgerMetadata
-
-IMPORTING_KEY = "bkctl.importing"
-"""The custom metadata of an unfinished import, whose last step replaces the writer's ctime."""
 
 MIXED = b"mixed"
 """In place of an identity: the stored entries belong to several ledgers with the same id."""
@@ -65,14 +63,9 @@ NO_NODE = Cutoff(-1)
 """The ledger is the stored one only if its identity proves that."""
 
 
-def is_unfinished_import(metadata: LedgerMetadata) -> bool:
-    """Return whether the ledger is being imported, so that its bookies need not have its entries yet."""
-    return IMPORTING_KEY in metadata.custom_metadata
-
-
 def identity_of(metadata: LedgerMetadata) -> bytes:
     """Return the identity of a ledger whose metadata was read from the store."""
-    ctime_ms = None if IMPORTING_KEY in metadata.custom_metadata else metadata.ctime_ms
+    ctime_ms = None if is_unfinished_import(metadata) else metadata.ctime_ms
     return _IDENTITY.pack(
         metadata.creator_token, metadata.created_ms or 0, ctime_ms or 0, _checksum_of_constants(metadata)
     )

@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from itertools import combinations, islice
 from math import comb
 
-from bkctl.formats.ledger_identity import IMPORTING_KEY
+from bkctl.formats.ledger_metadata import IMPORTING_KEY
 from bkctl.formats.loss_record import LossRecord
 from bkctl.formats.recovery_adds import RecoveryAdds
 from bkctl.inspection.facts import BookieStatus, LacResponse, LedgerFacts, Replica, ReplicaSurvey

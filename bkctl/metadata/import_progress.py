@@ -17,6 +17,7 @@ from typing import NamedTuple
 from bkctl.errors import NoNodeError
 from bkctl.metadata.api import ANY_VERSION, ITEMS_AT_ONCE, MetadataTree
 from bkctl.metadata.retry import RetryPolicy
+from bkctl.metadata.underreplication import IMPORT_LOCK_SUFFIX, IMPORTS
 from bkctl.runtime.tasks import for_each
 from bkctl.types import LedgerId
 
@@ -37,8 +38,8 @@ class ImportProgress:
     def __init__(self, tree: MetadataTree, root: str, archive: str, timeout_ms: float | None) -> None:
         self.archive = archive
         self._tree = tree
-        self._path = f"{root}/underreplication/bkctl/imports/{archive}"
-        self._lock_path = f"{self._path}-lock"
+        self._path = f"{root}/{IMPORTS}/{archive}"
+        self._lock_path = self._path + IMPORT_LOCK_SUFFIX
         self._timeout_ms = timeout_ms
         self._holder = secrets.token_hex(8).encode()  # several imports may share a session
 

@@ -24,6 +24,9 @@ from bkctl.metadata.watcher import WatchTasks, event_watcher, watch_until, watch
 from bkctl.runtime.tasks import together
 from bkctl.types import BookieId, LedgerId, Versioned
 
+IMPORTS = "underreplication/bkctl/imports"  # see `import_progress`
+IMPORT_LOCK_SUFFIX = "-lock"
+
 _DEPTH = 4  # levels of hexadecimal path components above a marker
 _IDS_PER_BATCH = 1_000
 _UNCOUNTED_GROUPS = 2
@@ -268,6 +271,11 @@ class Underreplication:
     async def locked(self) -> set[LedgerId]:
         """Return the ledgers whose replication lock is held."""
         return set(_ledger_ids(await self._tree.child_names(f"{self._base}/locks")))
+
+    async def has_running_import(self) -> bool:
+        """Return whether any import of ledgers holds its lock."""
+        names = await self._tree.child_names(f"{self._root}/{IMPORTS}")
+        return any(name.endswith(IMPORT_LOCK_SUFFIX) for name in names)
 
     async def lock_changes(self) -> int:
         """Return a number that changes whenever a replication lock does, except in a flat store."""

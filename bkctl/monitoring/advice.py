@@ -12,7 +12,12 @@ from bkctl.formats.service_info import ADMIN_GRPC
 from bkctl.formats.space_obstacles import DISK_FULL, SUSPENSION_KEY
 from bkctl.monitoring.health_codes import CHECK_STORE, EXPLANATIONS
 from bkctl.monitoring.snapshot import Problem, ReplicationMarker, Severity, Snapshot
-from bkctl.monitoring.under_replication import are_repairs_held_by_pause, ledgers_on, unreadable_ledgers
+from bkctl.monitoring.under_replication import (
+    are_only_imports_blocked,
+    are_repairs_held_by_pause,
+    ledgers_on,
+    unreadable_ledgers,
+)
 from bkctl.quorum.reachability import SECURITY_FAULTS
 from bkctl.runtime.advice import Command
 from bkctl.runtime.text import first_of
@@ -213,9 +218,21 @@ def _under_replication(problem: Problem, snapshot: Snapshot) -> NextStep | None:
     return _default(problem.code)._replace(action="") if is_held_up else None
 
 
-def _blocked_replication(_problem: Problem, snapshot: Snapshot) -> NextStep | None:
+def _blocked_replication(problem: Problem, snapshot: Snapshot) -> NextStep | None:
+    if are_only_imports_blocked(snapshot):
+        return _unfinished_import(problem, snapshot)
+    return _unreadable_ledger(problem, snapshot)
+
+
+def _unreadable_ledger(_problem: Problem, snapshot: Snapshot) -> NextStep | None:
     unreadable = unreadable_ledgers(snapshot)
     return NextStep("", Command("ledger diagnose", unreadable[0].ledger_id)) if unreadable else None
+
+
+def _unfinished_import(_problem: Problem, snapshot: Snapshot) -> NextStep:
+    step, counts = _default("IMPORT_UNFINISHED"), snapshot.counts.value
+    is_running = counts is not None and counts.is_import_running
+    return step._replace(action="wait for the import that is running") if is_running else step
 
 
 def _repairs_without_space(_problem: Problem, snapshot: Snapshot) -> NextStep | None:
@@ -304,7 +321,7 @@ def _partial_scan(problem: Problem, _snapshot: Snapshot) -> NextStep | None:
 _Choice = Callable[[Problem, Snapshot], NextStep | None]
 _BESIDE_CAUSE: dict[str, _Choice] = {
     "LEDGERS_UNDERREPLICATED": _stalled_replication,
-    "REPLICATION_BLOCKED": _blocked_replication,
+    "REPLICATION_BLOCKED": _unreadable_ledger,
     "DATA_INCOMPLETE": _incomplete_data,
     "GC_PAUSED": _paused_compaction,
 }
@@ -317,6 +334,8 @@ _BY_CAUSE: dict[str, _Choice] = {
     "NO_WRITABLE_BOOKIE": _no_writable_bookie,
     "TOO_FEW_WRITABLE": _no_writable_bookie,
     "LEDGERS_UNDERREPLICATED": _under_replication,
+    "REPLICATION_BLOCKED": _blocked_replication,
+    "IMPORT_UNFINISHED": _unfinished_import,
     "MARKS_NOT_MOVING": _stalled_replication,
     "REPAIRS_LACK_SPACE": _repairs_without_space,
     "ENTRIES_UNREPAIRED": _unrepaired_entries,

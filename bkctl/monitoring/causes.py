@@ -8,6 +8,7 @@ from dataclasses import dataclass
 
 from bkctl.formats.space_obstacles import DISK_FULL
 from bkctl.monitoring.snapshot import Problem, Severity, Snapshot
+from bkctl.monitoring.under_replication import are_only_imports_blocked
 
 _ABSENT = ("BOOKIE_IN_MAINTENANCE", "BOOKIE_LOST", "BOOKIE_IDENTITY_MISMATCH", "BOOKIE_UNREACHABLE")
 _FULL = ("DIRECTORY_FULL", "DISK_NEARLY_FULL")
@@ -99,6 +100,8 @@ def _possible_causes(problem: Problem, snapshot: Snapshot) -> tuple[str, Sequenc
         return unwritable[0], (*_ABSENT, "BOOKIE_READONLY")
     if problem.code == "MARKS_NOT_MOVING":
         return "", ("AUDITOR_MISSING",)
+    if problem.code == "REPLICATION_BLOCKED" and are_only_imports_blocked(snapshot):
+        return "", ("IMPORT_UNFINISHED",)
     lacks_spare = problem.code == "REPLICATION_BLOCKED" and problem.severity is not Severity.ERROR
     if problem.code not in _REPAIR or (lacks_spare and len(unwritable) > 1):
         return "", ()

@@ -47,6 +47,7 @@ class Evidence(enum.Enum):
     )
     LEDGERS = (
         "COPIES_IN_ONE_RACK",
+        "IMPORT_UNFINISHED",
         "LEDGERS_IN_RECOVERY",
         "LEDGERS_SINGLE_REPLICA",
         "LEDGER_METADATA_DAMAGED",

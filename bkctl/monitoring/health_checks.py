@@ -48,7 +48,7 @@ from bkctl.monitoring.under_replication import (
 )
 from bkctl.quorum.reachability import Failure, Unreachable, find_unreachable
 from bkctl.runtime.connection_errors import names
-from bkctl.runtime.text import TIMEOUT_REASON, count_of, strip_bookie_prefix
+from bkctl.runtime.text import TIMEOUT_REASON, count_of, first_of, strip_bookie_prefix
 from bkctl.runtime.timestamps import iso_time
 from bkctl.security.certificate import RENEWAL_LEAD_MS, format_days
 from bkctl.types import BookieId
@@ -567,6 +567,14 @@ def _check_ledgers(snapshot: Snapshot) -> Iterator[Problem]:
         ledgers_stay = count_of(counts.stay_in_recovery, "ledger stays", "ledgers stay")
         text = f"{ledgers_stay} in recovery, so the last entries cannot be read"
         yield Problem("LEDGERS_IN_RECOVERY", Severity.WARNING, "", text)
+    if counts is not None and counts.importing:
+        noun, whose = ("ledger", "its") if len(counts.importing) == 1 else ("ledgers", "their")
+        ids = first_of([*map(str, counts.importing)], 3)
+        text = f"{noun} {ids} cannot be read, because {whose} import"
+        if counts.is_import_running:
+            yield Problem("IMPORT_UNFINISHED", Severity.INFO, "", f"{text} has not finished")
+        else:
+            yield Problem("IMPORT_UNFINISHED", Severity.WARNING, "", f"{text} was interrupted")
     if counts is not None and counts.single_replica and len(snapshot.bookies) > 1:
         ledgers_have = count_of(counts.single_replica, "closed ledger has", "closed ledgers have")
         yield Problem("LEDGERS_SINGLE_REPLICA", Severity.INFO, "", f"{ledgers_have} a write quorum of 1")

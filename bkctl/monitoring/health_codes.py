@@ -345,7 +345,7 @@ _ALL = (
         "Some ledgers cannot be re-replicated at present. Either too few bookies are writable: restart the "
         "lost bookies, or add one (warning). Or so many bookies are lost that some entries cannot be read, "
         "or the ledger's end is unknown (error). If they never return, `bkctl ledger accept-loss` gives up "
-        "their entries.",
+        "their entries. A ledger whose import has not finished is blocked too; see IMPORT_UNFINISHED.",
         action="restart the lost bookies, or add a bookie",
     ),
     Explanation(
@@ -633,6 +633,16 @@ _ALL = (
         "ledger list --state in_recovery",
         action="close these ledgers with '{}'",
         action_words="ledger recover LEDGER",
+    ),
+    Explanation(
+        "IMPORT_UNFINISHED",
+        Severity.WARNING,
+        "The import of some ledgers has not finished, so they cannot be read or re-replicated, and their "
+        "bookies cannot be decommissioned. Run the same `bkctl ledger import` again, which also replaces "
+        "lost bookies, or delete these ledgers. While any import is running, this is only information.",
+        "ledger list --state importing",
+        action="run the same import again, or delete these ledgers with '{}'",
+        action_words="ledger delete LEDGER",
     ),
     Explanation(
         "LEDGERS_SINGLE_REPLICA",

@@ -11,15 +11,16 @@ from bkctl.filters.conditions import Field
 from bkctl.filters.order import sort_rows
 from bkctl.filters.search import conditions_on, parse_filter, split_inverse, split_terms
 from bkctl.filters.values import ValueType
+from bkctl.formats.ledger_metadata import STATE_NAMES
 from bkctl.monitoring.snapshot import LedgerPage, LedgerQuery, LedgerRow
 from bkctl.runtime import timestamps
 from bkctl.runtime.text import format_short_bytes, format_span
-from bkctl.types import LedgerId, MetadataState
+from bkctl.types import LedgerId
 
 WINDOW_MAX = 10_000  # limit on a query's offset plus its row count
 
 _SLACK = 1_000  # surplus rows that may accumulate before the list is trimmed again
-_STATE_RANKS = {"OPEN": 0, "IN_RECOVERY": 1, "CLOSED": 2}
+_STATE_RANKS = {state: rank for rank, state in enumerate(STATE_NAMES)}
 _KEPT_ROWS, _KEPT_MATCHES = 2_000, 1_000  # from these, other pages and filters are served without a scan
 _ID_TERM = re.compile(r"(ledger(?:[ _-]id)?==?)?([0-9]{1,19})", re.IGNORECASE)
 _RATE: Field[LedgerRow] = Field(("rate", "+/s"), lambda _row: None, ValueType.NUMBER)
@@ -148,7 +149,7 @@ class LedgerPages:
         )
 
     def unclosed_rows(self) -> list[LedgerRow]:
-        """Return the newest open ledgers, and then those in recovery, regardless of the query."""
+        """Return the newest open ledgers, and then the other unclosed ones, regardless of the query."""
         return [row for row in self._all.rows() if row.state != "CLOSED"]
 
 
@@ -162,7 +163,7 @@ def query_of(text: str, query: LedgerQuery) -> LedgerQuery:
     state, bookie_id, words = "", "", []
     for word in wanted.split():
         key, separator, value = word.partition("=")
-        if key == "state" and value.upper() in MetadataState.__members__ and not state:
+        if key == "state" and value.upper() in STATE_NAMES and not state:
             state = value.upper()
         elif separator and key == "bookie":
             if bookie_id or not value:
@@ -218,7 +219,7 @@ def _fields(now_ms: int) -> list[Field[LedgerRow]]:
 
     return [
         number(lambda row: row.ledger_id, "ledger_id", "ledger"),
-        Field(("state",), lambda row: row.state, words=MetadataState.__members__, ignore_case=True),
+        Field(("state",), lambda row: row.state, words=STATE_NAMES, ignore_case=True),
         number(lambda row: None if row.last_entry_id is None else row.last_entry_id + 1, "entries"),
         Field(
             ("length", "size"),

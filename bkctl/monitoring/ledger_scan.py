@@ -14,6 +14,7 @@ from operator import attrgetter
 from typing import TYPE_CHECKING, Any, cast
 
 from bkctl.errors import MetadataSerializationError, MetadataStoreError
+from bkctl.formats.ledger_metadata import IMPORTING, STATE_NAMES, is_unfinished_import, state_name
 from bkctl.metadata.scan import report_progress
 from bkctl.monitoring.cache import while_store_responds
 from bkctl.monitoring.ledger_filter import LedgerPages, named_ledger
@@ -38,7 +39,7 @@ from bkctl.placement.hosts import NO_HOSTS
 from bkctl.pulsar.owners import describe_owner
 from bkctl.runtime import connection_errors
 from bkctl.runtime.tasks import cancel, together, wait_for
-from bkctl.types import BookieId, LedgerId, LedgerMetadata, MetadataState
+from bkctl.types import BookieId, LedgerId, LedgerMetadata
 
 if TYPE_CHECKING:
     from bkctl.metadata.ledgers import LedgerResult
@@ -59,7 +60,7 @@ class LedgerScan:
         self.fingerprint = 0  # differs between two scans if a ledger has changed
         self.highest_id = -1
         self.estimated_total: int | None = None
-        self._by_state = dict.fromkeys(MetadataState, 0)
+        self._by_state = dict.fromkeys(STATE_NAMES, 0)
         self._corrupt = 0
         self._closed_bytes = 0
         self._open_ensemble_max = 0
@@ -85,6 +86,9 @@ class LedgerScan:
         self.streams_checked: tuple[int, ...] = ()
         self.recovering: list[LedgerId] = []  # a sample of the ledgers in recovery
         self._stay_in_recovery = 0
+        self.importing: list[LedgerId] = []
+        self._stay_importing: tuple[int, ...] = ()
+        self._is_import_running = False
 
     def check_bookies(self, members: Collection[Member], time_ms: int) -> None:
         """Enable counting the ledgers that have replicas on unregistered bookies, or several on one host."""
@@ -114,9 +118,12 @@ class LedgerScan:
 
     def add(self, ledger_id: LedgerId, metadata: LedgerMetadata, stream: str = "") -> None:
         """Count a ledger, and keep its row if it matches the query. For `stream`, see `ledger_row`."""
-        self._by_state[metadata.state] += 1
-        self._closed_bytes += metadata.length if metadata.closed else 0
-        if metadata.state is MetadataState.OPEN:
+        row = ledger_row(ledger_id, metadata, stream)
+        self._by_state[row.state] += 1
+        self._closed_bytes += row.length_bytes or 0
+        if row.state == IMPORTING:
+            self.importing.append(ledger_id)
+        elif row.state == "OPEN":
             self._open_ensemble_max = max(self._open_ensemble_max, metadata.ensemble_size)
             self._open_write_quorum_max = max(self._open_write_quorum_max, metadata.write_quorum_size)
         elif not metadata.closed and len(self.recovering) < _RECOVERING_MAX:
@@ -131,7 +138,6 @@ class LedgerScan:
                 for segment in metadata.segments
                 if not metadata.closed or segment.first_entry_id <= metadata.last_entry_id
             )
-        row = ledger_row(ledger_id, metadata, stream)
         if self._registered is not None:
             self._count_missing_replicas(row, metadata, self._registered)
             if metadata.closed:
@@ -184,7 +190,16 @@ class LedgerScan:
     def recheck_recoveries(self, results: "Sequence[LedgerResult]") -> None:
         """Count the ledgers that stay in recovery, given a later read of `recovering`."""
         if staying := sum(isinstance(found, LedgerMetadata) and not found.closed for _, found in results):
-            self._stay_in_recovery = self._by_state[MetadataState.IN_RECOVERY] - len(results) + staying
+            self._stay_in_recovery = self._by_state["IN_RECOVERY"] - len(results) + staying
+
+    def recheck_imports(self, results: "Sequence[LedgerResult]", *, is_running: bool) -> None:
+        """Keep the imports that are still unfinished, given a later read of `importing`."""
+        self._stay_importing = tuple(
+            sorted(
+                i for i, found in results if isinstance(found, LedgerMetadata) and is_unfinished_import(found)
+            )
+        )
+        self._is_import_running = is_running
 
     def add_damaged(self) -> None:
         """Count a ledger whose metadata is corrupt."""
@@ -194,9 +209,9 @@ class LedgerScan:
         """Return the counts so far. `complete` states whether the scan has covered all ledgers."""
         return LedgerCounts(
             ledgers=self.seen,
-            open=self._by_state[MetadataState.OPEN],
-            in_recovery=self._by_state[MetadataState.IN_RECOVERY],
-            closed=self._by_state[MetadataState.CLOSED],
+            open=self._by_state["OPEN"],
+            in_recovery=self._by_state["IN_RECOVERY"],
+            closed=self._by_state["CLOSED"],
             damaged=self._corrupt,
             closed_bytes=self._closed_bytes,
             open_ensemble_max=self._open_ensemble_max,
@@ -219,15 +234,18 @@ class LedgerScan:
             estimated_total=None if complete else self.total,
             streams_checked=self.streams_checked,
             stay_in_recovery=self._stay_in_recovery,
+            importing=self._stay_importing,
+            is_import_running=self._is_import_running,
         )
 
 
 def ledger_row(ledger_id: LedgerId, metadata: LedgerMetadata, stream: str = "") -> LedgerRow:
     """Build a ledger's row. `stream` names the stream that owns it, which its metadata does not record."""
-    closed = metadata.closed
+    state = state_name(metadata)
+    closed = state == "CLOSED"
     return LedgerRow(
         ledger_id=ledger_id,
-        state=metadata.state.name,
+        state=state,
         ensemble_size=metadata.ensemble_size,
         write_quorum_size=metadata.write_quorum_size,
         ack_quorum_size=metadata.ack_quorum_size,
@@ -495,6 +513,9 @@ class LedgerScanner:
         if scan.recovering:
             await asyncio.sleep(_RECOVERY_S)
             scan.recheck_recoveries(await self._read(scan.recovering))
+        if scan.importing:  # in this order, an import that has just ended does not seem interrupted
+            is_running = await self._source.has_running_import()
+            scan.recheck_imports(await self._read(scan.importing), is_running=is_running)
         return complete
 
     async def _prepare(self, scan: LedgerScan, begin: ScanPosition) -> set[LedgerId]:

@@ -466,6 +466,8 @@ class LedgerCounts:
         estimated_total: the approximate number of all ledgers, if the scan is incomplete.
         streams_checked: the streams that were read and those that were listed, if time ran out.
         stay_in_recovery: those of `in_recovery` that a second check did not find closed.
+        importing: the ledgers whose import has not finished, which count for no other state.
+        is_import_running: whether an import is running, which may be theirs.
     """
 
     ledgers: int = 0
@@ -494,6 +496,8 @@ class LedgerCounts:
     estimated_total: int | None = None
     streams_checked: tuple[int, ...] = ()
     stay_in_recovery: int = 0
+    importing: tuple[int, ...] = ()
+    is_import_running: bool = False
 
 
 @dataclass(frozen=True, slots=True)

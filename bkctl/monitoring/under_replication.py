@@ -18,6 +18,7 @@ from bkctl.monitoring.snapshot import (
     SpaceForecast,
     SpaceNeed,
 )
+from bkctl.monitoring.sources.obstacles import UNFINISHED_IMPORT
 from bkctl.runtime.text import count_of, first_of, format_bytes, format_span
 
 _SESSION_MS_MAX = 60_000  # a bookie that stays registered for longer is running, even if it does not respond
@@ -195,6 +196,12 @@ def unreadable_ledgers(snapshot: Snapshot) -> list[ReplicationMarker]:
     if marked or counts is None or (replication.running and replication.enabled):
         return marked
     return list(counts.unreadable)
+
+
+def are_only_imports_blocked(snapshot: Snapshot) -> bool:
+    """Return whether marked ledgers cannot be re-replicated, and all of them are unfinished imports."""
+    markers = () if snapshot.replication.value is None else snapshot.replication.value.marks
+    return {marker.obstacle for marker in markers if marker.obstacle} == {UNFINISHED_IMPORT}
 
 
 def unmarked_ledgers(snapshot: Snapshot) -> list[ReplicationMarker]:

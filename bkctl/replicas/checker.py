@@ -31,7 +31,8 @@ from bkctl.errors import (
 )
 from bkctl.formats.availability import Availability
 from bkctl.formats.entry_set import EntrySet
-from bkctl.formats.ledger_identity import identity_of, is_unfinished_import
+from bkctl.formats.ledger_identity import identity_of
+from bkctl.formats.ledger_metadata import is_unfinished_import
 from bkctl.formats.loss_record import LossRecord
 from bkctl.quorum.gaps import Gap, GapFinder, Stripe, entries_beyond, gaps_of
 from bkctl.quorum.lac import NEGATIVE

@@ -64,6 +64,7 @@ SECTIONS = {
         "[Entries that cannot be repaired](disks.md#entries-that-cannot-be-repaired)": ["ENTRIES_UNREPAIRED"],
         "[Repair](disks.md#repair)": ["ENTRY_LOG_DAMAGED"],
         "[A disk is lost](troubleshooting.md#a-disk-is-lost)": ["DATA_INCOMPLETE"],
+        "[Interrupted imports](exports.md#interrupted-imports)": ["IMPORT_UNFINISHED"],
         "[Scrubbing](disks.md#scrubbing)": ["SCRUB_FAILED", "SCRUB_OVERDUE", "SCRUB_PAUSED"],
     },
     "Replication": {

@@ -31,7 +31,7 @@ from bkctl.autorecovery.gap_check.backlog import Backlog, may_have_gaps
 from bkctl.autorecovery.session_guard import SessionGuard
 from bkctl.errors import BkctlError, MetadataStoreError, NotEnoughBookiesError
 from bkctl.formats.entry import read_header
-from bkctl.formats.ledger_identity import is_unfinished_import
+from bkctl.formats.ledger_metadata import is_unfinished_import
 from bkctl.metadata.gap_check import GapCheckNodes
 from bkctl.metadata.retry import is_temporary
 from bkctl.metadata.watcher import watching

@@ -11,11 +11,12 @@ from bkctl.cli.operation_events import show_notice
 from bkctl.cli.render import Column, Row
 from bkctl.filters.conditions import UNKNOWN, Field
 from bkctl.filters.values import ValueType
+from bkctl.formats.ledger_metadata import IMPORTING, STATE_NAMES, state_name
 from bkctl.operations.ledgers.scan import SkipReport
 from bkctl.pulsar.owners import Owner, describe_owner, owner_of
 from bkctl.runtime.text import format_bytes
 from bkctl.runtime.timestamps import iso_time
-from bkctl.types import LedgerId, LedgerMetadata, MetadataState
+from bkctl.types import LedgerId, LedgerMetadata
 
 if TYPE_CHECKING:
     from bkctl.streams.owners import StreamOwner
@@ -25,7 +26,7 @@ class _FinalValueColumn(Column):
     """Shows on a terminal that a value is unknown until the ledger is closed, and not that it is empty."""
 
     def plain_cell(self, row: Row) -> str:
-        is_unknown = row.get(self.key) is None and row.get("state") in ("OPEN", "IN_RECOVERY")
+        is_unknown = row.get(self.key) is None and row.get("state") in ("OPEN", "IN_RECOVERY", IMPORTING)
         return UNKNOWN if is_unknown else super().plain_cell(row)
 
 
@@ -35,7 +36,7 @@ _SEGMENT_COUNT: Field[Row] = Field(
 
 LEDGER_COLUMNS = [
     Column("ledger_id"),
-    Column("state", words=MetadataState.__members__),
+    Column("state", words=STATE_NAMES),
     Column("ensemble_size"),
     Column("write_quorum_size"),
     Column("ack_quorum_size"),
@@ -58,8 +59,6 @@ LEDGER_COLUMNS = [
 ]
 STREAM_COLUMNS = [Column(key, wide=True) for key in ("stream", "namespace", "stream_segment", "subscribers")]
 
-_STATE_NAMES = {state: state.name for state in MetadataState}  # faster than the enum's property
-
 
 def _segment_text(segment: dict[str, Any]) -> str:
     return f"{segment['first_entry_id']}: {', '.join(segment['ensemble'])}"
@@ -70,12 +69,16 @@ def quorums_text(row: Mapping[str, Any]) -> str:
     return f"{row['ensemble_size']}/{row['write_quorum_size']}/{row['ack_quorum_size']}"
 
 
-def ledger_row(ledger_id: LedgerId, metadata: LedgerMetadata) -> dict[str, Any]:
-    """Return the row of a ledger, without its password. Its end and length are None until it is closed."""
-    closed = metadata.closed
+def ledger_row(ledger_id: LedgerId, metadata: LedgerMetadata, *, as_stored: bool = False) -> dict[str, Any]:
+    """Return the row of a ledger, without its password. Its end and length are None until it is closed.
+
+    With `as_stored`, an unfinished import has the state and the end that its node has.
+    """
+    state = metadata.state.name if as_stored else state_name(metadata)
+    closed = state == "CLOSED"
     return {
         "ledger_id": ledger_id,
-        "state": _STATE_NAMES[metadata.state],
+        "state": state,
         "ensemble_size": metadata.ensemble_size,
         "write_quorum_size": metadata.write_quorum_size,
         "ack_quorum_size": metadata.ack_quorum_size,
@@ -96,10 +99,11 @@ def brief_ledger_row(
     ledger_id: LedgerId, metadata: LedgerMetadata, stream: "StreamOwner | None"
 ) -> dict[str, Any]:
     """Return only the fields that the default table shows, which takes a third of the time."""
-    closed = metadata.closed
+    state = state_name(metadata)
+    closed = state == "CLOSED"
     return {
         "ledger_id": ledger_id,
-        "state": _STATE_NAMES[metadata.state],
+        "state": state,
         "ensemble_size": metadata.ensemble_size,
         "write_quorum_size": metadata.write_quorum_size,
         "ack_quorum_size": metadata.ack_quorum_size,

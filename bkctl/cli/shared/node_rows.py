@@ -18,7 +18,7 @@ def decode_node(subject: NodeSubject, data: bytes) -> Any:
     value = parse_node(subject, data)
     match subject.kind:
         case "ledger":
-            return ledger_row(LedgerId(int(subject.name)), value)
+            return ledger_row(LedgerId(int(subject.name)), value, as_stored=True)
         case "cookie":
             return {
                 "journal_directories": value.journal_dirs,

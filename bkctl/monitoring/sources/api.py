@@ -87,6 +87,8 @@ class ClusterSource(Protocol):
 
     async def running_copies(self) -> RunningCopies: ...
 
+    async def has_running_import(self) -> bool: ...
+
     async def streams(self) -> tuple[StreamRow, ...]:
         """Return a limited number of streams, or none if there is no stream namespace."""
 

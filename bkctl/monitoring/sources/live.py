@@ -246,6 +246,9 @@ class LiveSource:
         hosts = await self._store.registration.hosts.read(sets.registered)
         return await self._obstacles.annotate(found, sets.registered, sets.writable, hosts)
 
+    async def has_running_import(self) -> bool:
+        return await self._store.underreplication.has_running_import()
+
     async def running_copies(self) -> RunningCopies:
         if not (locked := await self._store.underreplication.locked()):
             return RunningCopies()

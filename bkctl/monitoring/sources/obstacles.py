@@ -5,10 +5,13 @@ from collections.abc import Collection, Iterator
 from typing import NamedTuple
 
 from bkctl.formats.entry_set import EntrySet
+from bkctl.formats.ledger_metadata import is_unfinished_import
 from bkctl.formats.loss_record import LossRecord
 from bkctl.placement.hosts import NO_HOSTS, Hosts
 from bkctl.quorum.schedule import RoundRobinSchedule
 from bkctl.types import BookieId, BookieIndex, EntryId, LedgerMetadata, Segment
+
+UNFINISHED_IMPORT = "its import has not finished"
 
 
 class Obstacle(NamedTuple):
@@ -32,6 +35,8 @@ def find_obstacle(
 
     `registered` includes read-only bookies. Entries whose loss an operator has accepted are not an obstacle.
     """
+    if is_unfinished_import(metadata):  # its archive has all entries
+        return Obstacle(UNFINISHED_IMPORT, False)
     schedule = RoundRobinSchedule.of(metadata)
     no_replacement = None
     for segment, end in _segments(metadata):

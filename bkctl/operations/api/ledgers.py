@@ -51,7 +51,7 @@ class LedgerOperations(AdminBase):
         The result holds all selected ledgers in memory. Use `count_ledgers` if only their number is needed.
 
         Args:
-            state: Selects the ledgers in this state: "open", "in_recovery" or "closed".
+            state: Selects the ledgers in this state: "open", "in_recovery", "importing" or "closed".
             bookie: Selects the ledgers that have entries on this bookie.
             custom_metadata: Selects the ledgers that have exactly these values for these keys.
             older_than_ms: Selects the ledgers that were created longer ago, by the clocks of both this
@@ -86,7 +86,7 @@ class LedgerOperations(AdminBase):
         """Count ledgers. Without a filter this reads no metadata, so it also counts corrupt ledgers.
 
         Args:
-            state: Selects the ledgers in this state: "open", "in_recovery" or "closed".
+            state: Selects the ledgers in this state: "open", "in_recovery", "importing" or "closed".
             bookie: Selects the ledgers that have entries on this bookie.
             custom_metadata: Selects the ledgers that have exactly these values for these keys.
             older_than_ms: Selects the ledgers that were created longer ago, by the clocks of both this

@@ -14,7 +14,7 @@ from bkctl.autorecovery.auditor.bookie_check import ledger_bookies
 from bkctl.client.bookkeeper import BookKeeper
 from bkctl.errors import BkctlError, BookieHandleNotAvailableError, CorruptDataError, NotEnoughBookiesError
 from bkctl.formats import isolation, ledger_metadata
-from bkctl.formats.ledger_identity import is_unfinished_import
+from bkctl.formats.ledger_metadata import is_unfinished_import
 from bkctl.formats.ledger_path import parse_ledger_path
 from bkctl.metadata.cluster import read_instance_id
 from bkctl.metadata.store import MetadataStore

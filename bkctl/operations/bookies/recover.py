@@ -22,6 +22,7 @@ from bkctl.autorecovery.worker.fragment_replicator import FragmentReplicator
 from bkctl.autorecovery.worker.target_choice import Candidates
 from bkctl.autorecovery.worker.throttle import ReplicationThrottle
 from bkctl.client.bookkeeper import BookKeeper
+from bkctl.client.reader import reject_unfinished_import
 from bkctl.errors import (
     BkctlError,
     MetadataSerializationError,
@@ -30,6 +31,7 @@ from bkctl.errors import (
     NoSuchLedgerOnMetadataServerError,
     NotEnoughBookiesError,
     NotFoundError,
+    ReadError,
 )
 from bkctl.metadata.api import ITEMS_AT_ONCE
 from bkctl.metadata.store import MetadataStore
@@ -344,9 +346,10 @@ async def choose_replacements(
     for fragment, needs_close in fragments:
         new, problem = None, None
         try:
+            reject_unfinished_import(ledger_id, metadata)
             new = await replicator.targets.replacement(metadata, fragment, snapshot)
             metadata = with_replacement(metadata, fragment, new) or metadata
-        except NotEnoughBookiesError as error:
+        except (NotEnoughBookiesError, ReadError) as error:
             problem = str(error)
         moves.append(
             FragmentMove(

@@ -16,6 +16,7 @@ from bkctl.autorecovery.worker.ledger_replicator import LedgerReplicator
 from bkctl.autorecovery.worker.space_budget import NoSpaceError, Shortage
 from bkctl.autorecovery.worker.throttle import ReplicationThrottle
 from bkctl.client.bookkeeper import BookKeeper
+from bkctl.client.reader import reject_unfinished_import
 from bkctl.errors import (
     BkctlError,
     ConflictError,
@@ -125,6 +126,7 @@ class OnDemandReplicator:
         except NoSuchLedgerOnMetadataServerError:
             await self._parts.bookie_check.settle(ledger_id)
             return ReplicationOutcome.GONE
+        reject_unfinished_import(ledger_id, metadata)
         if not await self._mark(ledger_id, metadata):
             mark = await self._underreplication.read_marker(ledger_id)
             if mark is not None and mark.replicas:  # otherwise it stands for a placement violation

@@ -14,6 +14,7 @@ from itertools import batched
 from bkctl.autorecovery.components import ReplicationComponents, replication_components
 from bkctl.autorecovery.worker.throttle import ReplicationThrottle
 from bkctl.client.bookkeeper import BookKeeper
+from bkctl.client.reader import reject_unfinished_import
 from bkctl.errors import BkctlError, MetadataStoreError, NoSuchLedgerOnMetadataServerError
 from bkctl.inspection.replica_faults import BadRange
 from bkctl.inspection.verify import EntrySample as EntrySample  # exported with the other verification types
@@ -248,6 +249,7 @@ async def _find_missing(parts: ReplicationComponents, ledger_id: LedgerId) -> li
     confirmed = None
     while True:
         metadata = (await parts.client.metadata.ledgers.read(ledger_id)).value
+        reject_unfinished_import(ledger_id, metadata)
         found = await parts.checker.check(ledger_id, metadata, await parts.bookie_check.registered())
         if metadata.closed or all(fragment.gone for fragment in found.fragments):
             return found.fragments

@@ -31,8 +31,7 @@ from bkctl.errors import (
     UnauthorizedAccessError,
 )
 from bkctl.formats.entry import Digester
-from bkctl.formats.ledger_identity import IMPORTING_KEY, is_unfinished_import
-from bkctl.formats.ledger_metadata import is_same_ledger
+from bkctl.formats.ledger_metadata import IMPORTING_KEY, is_same_ledger, is_unfinished_import
 from bkctl.operations.ledgers.archive_feed import size_in_memory
 from bkctl.quorum.lac import NEGATIVE
 from bkctl.quorum.schedule import RoundRobinSchedule

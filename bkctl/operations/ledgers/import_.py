@@ -40,7 +40,7 @@ from bkctl.errors import (
     NotEnoughBookiesError,
 )
 from bkctl.formats import ledger_metadata
-from bkctl.formats.ledger_identity import IMPORTING_KEY
+from bkctl.formats.ledger_metadata import IMPORTING_KEY
 from bkctl.metadata.api import ITEMS_AT_ONCE
 from bkctl.metadata.import_progress import ImportProgress
 from bkctl.operations.files import FilePath

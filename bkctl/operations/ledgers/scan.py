@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from bkctl.errors import BadInputError, MetadataSerializationError
 from bkctl.formats.bookie_id import parse as parse_bookie_id
+from bkctl.formats.ledger_metadata import STATE_NAMES, state_name
 from bkctl.operations.progress import ProgressCallback, notify, report_step
 from bkctl.runtime.advice import Command
 from bkctl.runtime.timestamps import is_older, now_ms
@@ -77,12 +78,13 @@ class LedgerFilter:
     """Selects the ledgers that satisfy all of the given criteria.
 
     Attributes:
+        state: One of `STATE_NAMES`.
         bookie_id: A bookie that stores entries of the ledger.
         custom_metadata: Keys that the ledger must have, with exactly these values.
         age: The minimum age; see `older_than`.
     """
 
-    state: MetadataState | None = None
+    state: str | None = None
     bookie_id: BookieId | None = None
     custom_metadata: tuple[tuple[str, bytes], ...] = ()
     age: AgeLimit | None = None
@@ -95,13 +97,11 @@ class LedgerFilter:
         custom_metadata: Mapping[str, bytes] | None = None,
     ) -> "LedgerFilter":
         """Parse the name of a state and the id of a bookie. Raises BadInputError."""
-        if isinstance(state, str):
-            try:
-                state = MetadataState[state.upper().replace("-", "_")]
-            except KeyError:
-                raise BadInputError(f"unknown state '{state}'; use open, in_recovery or closed") from None
+        name = state.name if isinstance(state, MetadataState) else state and state.upper().replace("-", "_")
+        if name not in (None, *STATE_NAMES):
+            raise BadInputError(f"unknown state '{state}'; use open, in_recovery, importing or closed")
         pairs = tuple((custom_metadata or {}).items())
-        return cls(state, None if bookie is None else parse_bookie_id(bookie), pairs)
+        return cls(name, None if bookie is None else parse_bookie_id(bookie), pairs)
 
     async def older_than(self, age_ms: float | None, store: "MetadataStore") -> "LedgerFilter":
         """Return a filter that also requires this age, if it is given."""
@@ -114,7 +114,7 @@ class LedgerFilter:
         return self == LedgerFilter()
 
     def matches(self, metadata: LedgerMetadata) -> bool:
-        if self.state not in (None, metadata.state):
+        if self.state not in (None, state_name(metadata)):
             return False
         if any(metadata.custom_metadata.get(key) != value for key, value in self.custom_metadata):
             return False

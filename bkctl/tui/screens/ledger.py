@@ -263,7 +263,7 @@ def _facts(
     frame: Frame, view: LedgerView, reading: Reading[LedgerView] | None, palette: Palette
 ) -> Iterable[Text]:
     row = view.row
-    style = {"OPEN": palette.ok, "IN_RECOVERY": palette.warning}.get(row.state, palette.text)
+    style = {"OPEN": palette.ok, "CLOSED": palette.text}.get(row.state, palette.warning)
     rate = next(
         (
             r.entries_per_second
@@ -298,7 +298,7 @@ def _entries_text(view: LedgerView) -> str:
     if view.row.state == "CLOSED":
         return count
     lacs = [replica.lac.value for replica in view.replicas if replica.bookie_id in view.row.bookies]
-    if view.last_entry_id < 0 and all(lac is None for lac in lacs):
+    if view.row.state == "IMPORTING" or (view.last_entry_id < 0 and all(lac is None for lac in lacs)):
         return "unknown"
     confirmed = f"at least {count} confirmed" if None in lacs else f"{count} confirmed"
     return f"{confirmed}, {view.beyond_lac:,} beyond the LAC" if view.beyond_lac else confirmed

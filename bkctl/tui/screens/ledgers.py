@@ -22,8 +22,8 @@ class Ledgers(View):
     """Shows a page of ledgers. If `subject` is a bookie id, the initial filter selects its ledgers."""
 
     HELP: ClassVar[str] = (
-        "Filter: words, ledger=ID, state=open|in_recovery|closed, bookie=ID, entries>1000, size>1.5G, "
-        "age>30d. PgDn beyond the end shows the next page. "
+        "Filter: words, ledger=ID, state=open|in_recovery|importing|closed, bookie=ID, entries>1000, "
+        "size>1.5G, age>30d. PgDn beyond the end shows the next page. "
         "✗ marks under-replicated ledgers and failed bookies."
     )
 
@@ -124,7 +124,7 @@ class Ledgers(View):
     def _state(self, row: LedgerRow, palette: Palette, width: int) -> Text:
         if self._is_under_replicated(row):
             return Text(f"{row.state.lower()[: width - 2]} ✗", palette.error)
-        style = {"OPEN": palette.ok, "IN_RECOVERY": palette.warning}.get(row.state, palette.muted)
+        style = {"OPEN": palette.ok, "CLOSED": palette.muted}.get(row.state, palette.warning)
         return Text(row.state.lower(), style)
 
     def _age_ms(self, row: LedgerRow) -> int | None:

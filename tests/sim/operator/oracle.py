@@ -10,7 +10,7 @@ from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, field
 
 from bkctl.formats import ledger_metadata
-from bkctl.formats.ledger_identity import IMPORTING_KEY
+from bkctl.formats.ledger_metadata import IMPORTING_KEY
 from bkctl.formats.loss_record import LossRecord
 from bkctl.metadata.drivers.session import Change
 from bkctl.metadata.recreation import VERSION_MARGIN

@@ -9,7 +9,9 @@ from unittest.mock import patch
 
 from bkctl.admin.v1 import admin_pb2 as pb
 from bkctl.errors import MetadataAccessError, MetadataUnreachableError
+from bkctl.formats.ledger_metadata import IMPORTING_KEY
 from bkctl.metadata.generations import Generations
+from bkctl.metadata.import_progress import ImportProgress
 from bkctl.metadata.registration import RegistrationManager
 from bkctl.metadata.store import MetadataStore
 from bkctl.runtime.timestamps import now_ms
@@ -212,6 +214,19 @@ def with_a_ledger_in_recovery(c: TroubledCluster) -> None:
     stored = c.call(c.store.ledgers.read(ledger_id))
     recovering = replace(stored.value, state=MetadataState.IN_RECOVERY)
     c.call(c.store.ledgers.write(ledger_id, recovering, stored.version))
+
+
+def with_an_interrupted_import(c: TroubledCluster) -> None:
+    """Turn the last ledger, or a new one, into an unfinished import."""
+    ledger_id = c.ledger_ids[-1] if c.ledger_ids else c.describe(ME)
+    stored = c.call(c.store.ledgers.read(ledger_id))
+    unfinished = replace(stored.value, custom_metadata={IMPORTING_KEY: b"closed:1"})
+    c.call(c.store.ledgers.write(ledger_id, unfinished, stored.version))
+
+
+def with_a_running_import(c: TroubledCluster) -> None:
+    with_an_interrupted_import(c)
+    c.call(ImportProgress(c.store.tree, c.store.root, "0-1", None).lock(lambda: None))
 
 
 def with_a_single_replica(c: TroubledCluster) -> None:

@@ -9,7 +9,7 @@ from itertools import count
 
 import pytest
 
-from bkctl.formats.ledger_identity import IMPORTING_KEY
+from bkctl.formats.ledger_metadata import IMPORTING_KEY
 from bkctl.inspection.diagnosis import DiagnosisCode
 from bkctl.types import MetadataState
 from tests.unit.cli.results import items

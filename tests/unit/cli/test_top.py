@@ -38,6 +38,8 @@ COUNTS = {
     "open": 0,
     "in_recovery": 0,
     "stay_in_recovery": 0,
+    "importing": [],
+    "is_import_running": False,
     "closed": 0,
     "damaged": 0,
     "closed_bytes": 0,

@@ -8,7 +8,6 @@ from bkctl.errors import CorruptDataError
 from bkctl.formats import index
 from bkctl.formats.ledger_identity import (
     ANY_NODE,
-    IMPORTING_KEY,
     MIXED,
     NO_NODE,
     Cutoff,
@@ -21,6 +20,7 @@ from bkctl.formats.ledger_identity import (
     provisional_identity,
     updated_identity,
 )
+from bkctl.formats.ledger_metadata import IMPORTING_KEY
 from bkctl.types import DigestType, LedgerMetadata, Segment
 
 OWN = LedgerMetadata(1, 1, 1, (Segment(0, ("a",)),), ctime_ms=500, created_ms=1000, creator_token=7)

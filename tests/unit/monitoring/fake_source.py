@@ -164,6 +164,9 @@ class FakeSource:
         await self._called("store_state", None)
         return self.store
 
+    async def has_running_import(self):
+        return False
+
     async def running_copies(self):
         return self.copies
 

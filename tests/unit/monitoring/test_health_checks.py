@@ -200,6 +200,13 @@ CROWDED = replace(WAITING, obstacle="no writable bookie is left")
             "",
         ),
         (lambda: snapshot(counts=counts(stay_in_recovery=1)), "LEDGERS_IN_RECOVERY", WARNING, ""),
+        (lambda: snapshot(counts=counts(importing=(7,))), "IMPORT_UNFINISHED", WARNING, ""),
+        (
+            lambda: snapshot(counts=counts(importing=(7,), is_import_running=True)),
+            "IMPORT_UNFINISHED",
+            INFO,
+            "",
+        ),
         (lambda: snapshot(counts=counts(single_replica=1)), "LEDGERS_SINGLE_REPLICA", INFO, ""),
         (lambda: snapshot(counts=counts(one_rack=1)), "COPIES_IN_ONE_RACK", INFO, ""),
         (lambda: snapshot(counts=counts(shared_host=1)), "REPLICAS_SHARE_HOST", INFO, ""),

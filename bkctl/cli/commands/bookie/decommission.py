@@ -2,9 +2,8 @@
 
 import math
 import sys
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import replace
-from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
 
@@ -32,6 +31,7 @@ if TYPE_CHECKING:
     from bkctl.operations import BookKeeperAdmin, ProgressCallback
     from bkctl.operations.bookies.decommission import DecommissionPlan, DecommissionResult
     from bkctl.operations.bookies.evacuation import PlannedLoss
+    from bkctl.operations.bookies.recover import FragmentMove
 
     _EntryRanges = dict[int, list[tuple[int, int | None]]]
 
@@ -118,13 +118,23 @@ def decommission(
     bytes_per_s, grace_s = math.ceil(rate or 0), parse_duration_s(grace)
     uri = metadata_uri_to_plan()
     if is_dry_run():
-        plans = _plan(uri, bookie_ids, given_up, if_down, keep_cookie)
+        writer, is_blocked = plan_writer(), False
+
+        def on_move(move: "FragmentMove") -> None:
+            nonlocal is_blocked
+            is_blocked |= move.error is not None
+            write_move(writer, move)
+
+        plans = _plan(uri, bookie_ids, given_up, if_down, keep_cookie, on_move)
+        end_plan(writer, *(plan.ledgers for plan in plans))
         if loss := _plan_loss(uri, plans[0], given_up)[1]:
             note(f"without --dry-run, this {loss}")
         for plan in plans:
             plan.require_possible()
         if any(plan.ledgers.corrupt for plan in plans):
             note("no bookie would be removed, because ledgers with corrupt metadata may need it")
+            raise typer.Exit(ExitCode.PARTIAL)
+        if is_blocked:
             raise typer.Exit(ExitCode.PARTIAL)
         return
     plans = confirm_decommission(uri, bookie_ids, given_up, if_down=if_down, keep_cookie=keep_cookie)
@@ -183,11 +193,14 @@ def require_removed(*results: "DecommissionResult") -> None:
 
 
 def _plan(
-    uri: str, bookie_ids: list[BookieId], given_up: "_EntryRanges", if_down: bool, keep_cookie: bool
+    uri: str,
+    bookie_ids: list[BookieId],
+    given_up: "_EntryRanges",
+    if_down: bool,
+    keep_cookie: bool,
+    on_move: "Callable[[FragmentMove], None] | None" = None,
 ) -> "list[DecommissionPlan]":
-    """Make the plans. A dry run prints moves during the scan, and keeps only the ledgers of `given_up`."""
-    writer = plan_writer() if is_dry_run() else None
-    on_move = partial(write_move, writer) if writer else None
+    """Make the plans. With `on_move`, which receives the moves, they list only the ledgers of `given_up`."""
 
     async def plan_each(admin: "BookKeeperAdmin", progress: "ProgressCallback") -> "list[DecommissionPlan]":
         return [
@@ -203,10 +216,7 @@ def _plan(
             for bookie_id in bookie_ids
         ]
 
-    plans = run_admin(uri, plan_each)
-    if writer:
-        end_plan(writer, *(plan.ledgers for plan in plans))
-    return plans
+    return run_admin(uri, plan_each)
 
 
 def _plan_loss(

@@ -44,7 +44,9 @@ _LedgerTest = Callable[[LedgerId, LedgerMetadata, "StreamOwner | None"], bool]
 def list_(
     state: Annotated[
         str | None,
-        typer.Option("--state", metavar="open|in_recovery|closed", help="Only ledgers in this state."),
+        typer.Option(
+            "--state", metavar="STATE", help="Only ledgers that are open, in_recovery, importing or closed."
+        ),
     ] = None,
     bookie: Annotated[
         str | None,
@@ -75,7 +77,8 @@ def list_(
 
     `owner` is the ledger's stream, or else the application that its custom metadata names. Pulsar's ledgers
     also have `component`, `topic` and `subscription`, and those of streams have `stream`, `namespace` and
-    `stream_segment`. The last entry and the size are unknown until a ledger is closed.
+    `stream_segment`. The last entry and the size are unknown until a ledger is closed. Its state is
+    `IMPORTING` until its `ledger import` has finished.
     """
     pairs = parse_custom_metadata(meta)
     if len(pairs) < len(set(meta or ())):

@@ -134,6 +134,7 @@ def _impact(
     import asyncio
 
     from bkctl.client.reachability import require_bookies
+    from bkctl.client.reader import reject_unfinished_import
     from bkctl.operations.ledgers.impact import measure_impact
     from bkctl.runtime.tasks import cancel
 
@@ -146,7 +147,10 @@ def _impact(
             return
         if not found.closed:
             unclosed[ledger_id] = found.last_segment.ensemble
-        if error := _password_error(ledger_id, found, password):
+        try:
+            reject_unfinished_import(ledger_id, found)
+            _check_password(ledger_id, found, password)
+        except BkctlError as error:
             errors.append(error)
 
     async def measure(client: "BookKeeper", _progress: ProgressCallback) -> "LedgerImpact":
@@ -166,12 +170,9 @@ def _impact(
     return impact, unclosed
 
 
-def _password_error(
-    ledger_id: LedgerId, metadata: LedgerMetadata, password: bytes | None
-) -> BkctlError | None:
-    if None in (password, metadata.password) or password == metadata.password:
-        return None
-    return UnauthorizedAccessError(f"ledger {ledger_id}: wrong password")
+def _check_password(ledger_id: LedgerId, metadata: LedgerMetadata, password: bytes | None) -> None:
+    if None not in (password, metadata.password) and password != metadata.password:
+        raise UnauthorizedAccessError(f"ledger {ledger_id}: wrong password")
 
 
 @asynccontextmanager
@@ -242,9 +243,11 @@ def _recovery_row(ledger_id: LedgerId, report: "RecoveryReport") -> Row:
 
 async def _describe_closed(store: "MetadataStore", ledger_id: LedgerId, password: bytes | None) -> Row:
     """Describe a closed ledger as a recovery would, without any request that could fence it."""
+    from bkctl.client.reader import reject_unfinished_import
+
     metadata = (await store.ledgers.read(ledger_id)).value
-    if error := _password_error(ledger_id, metadata, password):
-        raise error
+    reject_unfinished_import(ledger_id, metadata)
+    _check_password(ledger_id, metadata, password)
     if not metadata.closed:
         raise ConflictError(f"ledger {ledger_id} has just been created; run the command again")
     row = {"ledger_id": ledger_id, "state": metadata.state.name, "last_entry_id": metadata.last_entry_id}

@@ -18,6 +18,7 @@ from bkctl.cli.rows.options import has_row_options
 from bkctl.cli.shared.id_lists import exit_if_failed, listed_ledgers
 from bkctl.cli.shared.ledger_rows import LEDGER_COLUMNS, STREAM_COLUMNS, ledger_row, quorums_text, with_stream
 from bkctl.errors import BkctlError
+from bkctl.formats.ledger_metadata import IMPORTING
 from bkctl.runtime.advice import Command
 from bkctl.runtime.text import count_of, format_bytes
 from bkctl.types import BookieId, LedgerId, LedgerMetadata
@@ -29,7 +30,7 @@ if TYPE_CHECKING:
 _BOOKIE_COLUMNS = [Column(key, wide=True) for key in ("lac", "beyond_lac", "unavailable_bookies")]
 _COLUMNS = [*LEDGER_COLUMNS, *STREAM_COLUMNS, *_BOOKIE_COLUMNS]
 _LAC_TIMEOUT_S = 2.0
-_STATES = {"OPEN": "open", "IN_RECOVERY": "in recovery", "CLOSED": "closed"}
+_STATE_COLORS = {"in recovery": "amber", "importing": "amber"}
 _MARK_COLORS = {"(unavailable)": "red", "(unresponsive)": "red"}
 
 
@@ -136,9 +137,9 @@ def _describe(row: Row, found: _Found) -> Description:
     return Description(
         f"ledger {row['ledger_id']}",
         [
-            ("state", Highlighted(_STATES[row["state"]], {"in recovery": "amber"})),
+            ("state", Highlighted(row["state"].lower().replace("_", " "), _STATE_COLORS)),
             ("size", _size_text(row, lac)),
-            ("LAC", _lac_text(row, lac)),
+            ("LAC", None if row["state"] == IMPORTING else _lac_text(row, lac)),
             ("E/Qw/Qa", quorums_text(row)),
             ("digest", row["digest_type"]),
             ("created", row["ctime"] and Column("ctime").plain_cell(row)),
@@ -151,6 +152,8 @@ def _describe(row: Row, found: _Found) -> Description:
 
 
 def _size_text(row: Row, current: "CurrentLac | None") -> str:
+    if row["state"] == IMPORTING:
+        return "unknown; if its import was interrupted, run that again, or delete the ledger"
     if row["last_entry_id"] is not None:
         return f"{count_of(row['last_entry_id'] + 1, 'entry')}, {format_bytes(row['length'])}"
     if current is None or current.lac is None:

@@ -27,6 +27,7 @@ from bkctl.cli.run_admin import run_admin
 from bkctl.cli.traits import Traits
 from bkctl.errors import BkctlError
 from bkctl.filters.quantities import parse_duration_s
+from bkctl.formats.ledger_metadata import is_unfinished_import
 from bkctl.operations.bookies.common import parse_bookie_ids
 from bkctl.operations.bookies.control import resolve_own_bookie_id
 from bkctl.types import BookieId, LedgerId, LedgerMetadata, Segment
@@ -213,7 +214,12 @@ async def _planned(
     ):
         head = f"  Fragment [{old.first_entry_id} - {end}] : "
         if old.first_entry_id in missing:
-            lines.append(f"{head}Not enough non-faulty bookies available")
+            reason = (
+                moves[0].error
+                if is_unfinished_import(metadata)
+                else "Not enough non-faulty bookies available"
+            )
+            lines.append(f"{head}{reason}")
         elif old != renewed:
             lines += [head, f"    old ensemble : {_ensemble_text(old, evacuating)}"]
             lines.append(f"    new ensemble : {_ensemble_text(renewed, evacuating)}")
