@@ -45,7 +45,7 @@ def list_(
     state: Annotated[
         str | None,
         typer.Option(
-            "--state", metavar="STATE", help="Only ledgers that are open, in_recovery, importing or closed."
+            "--state", metavar="open|in_recovery|importing|closed", help="Only ledgers in this state."
         ),
     ] = None,
     bookie: Annotated[
