@@ -1,4 +1,4 @@
-"""Mixed ensembles: one client recovers in the middle of the other's pipeline."""
+"""Mixed ensembles: one client recovers in the middle of the other's pipeline, or beside a second writer."""
 
 import random
 import threading
@@ -7,16 +7,30 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
-from bkctl.types import LedgerId
-from tests.interop.apache import Apache, JavaDriver, ends_of_a_fenced_pipeline
-from tests.interop.mixed import two_of_each
+from bkctl.formats.entry import Digester
+from bkctl.types import EntryId, LedgerId
+from tests.interop.apache import Apache, JavaDriver, JavaError, ends_of_a_fenced_pipeline, running
+from tests.interop.mixed import assert_quiet, our_bookie, two_of_each
+from tests.interop.payload import payload
 from tests.interop.replicas import assert_same_entries, replicas_of
-from tests.interop.sides import Outcome, Shape, Side, Sides, assert_recovered, clients, wait_acked
+from tests.interop.sides import (
+    SIZE,
+    BkctlSide,
+    Outcome,
+    Shape,
+    Side,
+    Sides,
+    assert_recovered,
+    clients,
+    wait_acked,
+)
+from tests.support.packing import pack_entries
 
 SHAPES = [Shape(3, 3, 2), Shape(4, 3, 2), Shape(4, 4, 3), Shape(4, 2, 2), Shape(2, 2, 1)]
 DIGESTS = ["CRC32C", "CRC32", "MAC", "DUMMY"]
 SEEDS = range(20)
 RIVAL_SEEDS = range(10)
+ACKED = 6  # the entries of a ledger that has a second writer
 
 
 @pytest.fixture(scope="module")
@@ -113,3 +127,61 @@ def test_two_recoverers_one_of_each_kind_find_one_end(sides: Sides, writes: str,
     outcome = sides.named(writes).wait_pipeline()
     assert outcome.error in ends_of(writes, seed), outcome
     check_end(sides, ledger_id, seed, end, outcome, java=True)
+
+
+@pytest.fixture(scope="module")
+def on_our_bookies(
+    new_cluster: Callable[..., str], driver: JavaDriver, tmp_path_factory: pytest.TempPathFactory
+) -> Iterator[Sides]:
+    uri, home = new_cluster(), tmp_path_factory.mktemp("ours")
+    bookies = [our_bookie(uri, home, f"b{number}") for number in range(3)]
+    with running(bookies), clients(driver, uri) as made:
+        yield made
+    assert_quiet(bookies)
+
+
+def fill_replicas(ours: BkctlSide, ledger_id: LedgerId, replicas: list[list[bytes]], batch: int) -> None:
+    """Give each bookie of the ensemble its payloads, as a writer that awaits each `batch` of adds."""
+    metadata = ours.metadata(ledger_id)
+    digester, store = Digester.of(metadata), ours.client.copies.entries.store
+    for bookie_id, payloads in zip(metadata.last_segment.ensemble, replicas, strict=True):
+        for first in range(0, len(payloads), batch):
+            some = payloads[first : first + batch]
+            bodies, _ = pack_entries(digester, ledger_id, first, first - 1, first * SIZE, some)
+            by_id = {EntryId(entry_id): body for entry_id, body in enumerate(bodies, first)}
+            assert not ours.run(store(bookie_id, ledger_id, digester.master_key, by_id))
+
+
+@pytest.mark.parametrize("batch", [1, 100], ids=["confirmed", "unconfirmed"])
+@pytest.mark.parametrize("count", [3, ACKED, 9], ids=["shorter", "as long", "longer"])
+@pytest.mark.parametrize("index", range(3))
+@pytest.mark.parametrize("recovers", ["Java v2", "Java v3"])
+def test_java_recovery_replaces_no_entry_with_a_second_writers(
+    on_our_bookies: Sides, recovers: str, index: int, count: int, batch: int
+) -> None:
+    ours, java = on_our_bookies.ours, on_our_bookies.named(recovers)
+    ledger_id = java.create()
+    acked = [payload(entry_id, SIZE) for entry_id in range(ACKED)]
+    fill_replicas(ours, ledger_id, [[b"2" * SIZE] * count if n == index else acked for n in range(3)], batch)
+    before = ours.metadata(ledger_id)
+    digester = Digester.of(before)
+
+    def assert_acked_replicas() -> None:
+        for bookie_id in (b for n, b in enumerate(before.last_segment.ensemble) if n != index):
+            found = ours.run(ours.client.pool.channel(bookie_id).read_entries(ledger_id, [*range(ACKED)]))
+            for entry_id, body in enumerate(found):
+                assert isinstance(body, bytes), (bookie_id, entry_id, body)
+                assert digester.open_entry(body, ledger_id, entry_id) == acked[entry_id], bookie_id
+
+    try:
+        java.recover(ledger_id)
+    except JavaError as error:  # it has read a second writer's entry, which the other bookies reject
+        if error.name != "BKLedgerRecoveryException":
+            raise
+        assert not ours.metadata(ledger_id).closed
+        assert_acked_replicas()
+        assert ours.recover(ledger_id) == ACKED - 1
+    assert_acked_replicas()
+    # Java's recovery compares no replicas, so it can adopt a second writer's LAC and later entries.
+    assert ACKED - 1 <= java.recover(ledger_id) < max(ACKED, count)
+    assert ours.metadata(ledger_id).segments == before.segments
