@@ -9,6 +9,7 @@ import jmespath
 from jmespath.functions import Functions, signature
 
 from bkctl.cli.options import GlobalOptions, Output
+from bkctl.cli.rows.names import LISTED, name_line
 from bkctl.errors import BadInputError
 from bkctl.runtime.text import one_line
 
@@ -45,9 +46,12 @@ def query_text(expression: str, document: dict[str, Any], form: Output) -> str:
     if form is Output.JSON:
         return f"{text}\n"
     values = result if isinstance(result, list) else [] if result is None else [result]
-    unquoted = form is Output.NAME
+    items = document.get("items", ())
+    keys = {item[key]: key for item in items for key in LISTED if isinstance(item.get(key), str)}
     return "".join(
-        f"{value if unquoted and isinstance(value, str) else json.dumps(value, separators=(',', ':'))}\n"
+        name_line(value, keys.get(value, ""))
+        if form is Output.NAME and isinstance(value, str)
+        else f"{json.dumps(value, separators=(',', ':'))}\n"
         for value in values
     )
 

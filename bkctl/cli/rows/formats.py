@@ -11,6 +11,7 @@ from typing import Any, ClassVar, TextIO
 from bkctl.cli.options import GlobalOptions, Output
 from bkctl.cli.row_batch import RowBatch
 from bkctl.cli.rows.columns import Column, Row, in_script_order, named_columns
+from bkctl.cli.rows.names import name_line
 from bkctl.runtime.text import escape_lines
 
 API_VERSION = "bkctl/v1"
@@ -86,10 +87,10 @@ class NameFormat(RowFormat):
     def write(self, rows: Iterable[Row]) -> None:
         (key,) = self.keys
         lines: Iterable[str]
-        if isinstance(rows, RowBatch) and None not in (values := tuple(rows.column(key))):
+        if isinstance(rows, RowBatch) and {int} >= set(map(type, values := tuple(rows.column(key)))):
             lines = ["%s\n" * len(rows) % values]
-        else:
-            lines = ("\n" if (value := row.get(key)) is None else f"{value}\n" for row in rows)
+        else:  # ids come by the million, and need no check
+            lines = (f"{v}\n" if type(v := row.get(key)) is int else name_line(v, key) for row in rows)
         self._write_lines(self._escaped.write, lines, rows)
 
 
