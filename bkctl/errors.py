@@ -10,6 +10,7 @@ All of them derive from `BkctlError`. The exit codes are those of the command li
     ├── ConflictError                already exists, already running, or not empty       (exit 8)
     │   └── WriterFailedError            a stream's writer has failed; also of the cause's class
     ├── CorruptDataError             malformed data on disk, on the wire or in metadata  (exit 7)
+    ├── PartialResultError           the result is incomplete; see `result`              (exit 9)
     ├── EntryGivenUpError            the entry's loss was accepted; also a BookKeeperError
     ├── BookieStartError             a bookie cannot start; see BookieExitCode
     ├── MetadataStoreError           a metadata operation failed
@@ -78,6 +79,18 @@ class NotFoundError(BkctlError):
 
 class ConflictError(BkctlError):
     """An operation conflicts with the current state: its target exists, is in use, or is not empty."""
+
+
+class PartialResultError(BkctlError):
+    """An operation has ended, but has left out a part of what was requested.
+
+    Attributes:
+        result: The incomplete result, which has the operation's return type.
+    """
+
+    def __init__(self, message: str, result: Any = None) -> None:
+        super().__init__(message)
+        self.result = result
 
 
 class RestartError(BkctlError):

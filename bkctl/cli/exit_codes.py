@@ -97,6 +97,7 @@ _BY_CLASS: dict[type[Exception], ExitCode] = {
     errors.NotFoundError: ExitCode.NOT_FOUND,
     errors.RefusedError: ExitCode.REFUSED,
     errors.ConflictError: ExitCode.CONFLICT,
+    errors.PartialResultError: ExitCode.PARTIAL,
     errors.RestartError: ExitCode.PARTIAL,
     errors.CorruptDataError: ExitCode.INTEGRITY,
     errors.MetadataUnreachableError: ExitCode.UNREACHABLE,

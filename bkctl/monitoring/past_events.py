@@ -10,6 +10,7 @@ from itertools import batched, chain, starmap
 
 from bkctl.errors import (
     MetadataAccessError,
+    PartialResultError,
 )
 from bkctl.metadata.api import ITEMS_AT_ONCE, MetadataTree
 from bkctl.metadata.event_history import EventHistory
@@ -39,29 +40,28 @@ _NOT_BOOKIES = ("readonly",)
 
 
 async def read_events(
-    store: MetadataStore,
-    since_ms: int,
-    warn: Callable[[str], None],
-    *,
-    ledgers: bool,
-    merger: EventMerger | None = None,
+    store: MetadataStore, since_ms: int, *, ledgers: bool, merger: EventMerger | None = None
 ) -> list[Event]:
-    """Return the events since `since_ms`, oldest first. Raises MetadataStoreError.
+    """Return the events since `since_ms`, oldest first. Raises MetadataStoreError or PartialResultError.
 
-    `ledgers` includes the routine events of ledgers. `warn` reports what is missing from the result. `merger`
-    learns the stored events, so that it does not report them again.
+    `ledgers` includes the routine events of ledgers. `merger` learns the stored events, so that it does not
+    report them again.
     """
+    omissions: list[str] = []
     history, derived, *created = await together(
-        read_history(EventHistory(store.tree, store.root), warn),
+        read_history(EventHistory(store.tree, store.root), omissions.append),
         past_events(store.tree, store.root, since_ms),
-        *([_newest_creations(store.ledgers, since_ms, warn)] if ledgers else []),
+        *([_newest_creations(store.ledgers, since_ms, omissions.append)] if ledgers else []),
     )
     if merger is not None:
         merger.skip(history)
     past = EventMerger()
     found = chain(past.stored(history), past.derived(derived), *created)
     wanted = (each for each in found if each.time_ms >= since_ms and (ledgers or not is_routine(each)))
-    return sorted(wanted, key=lambda event: event.time_ms)
+    events = sorted(wanted, key=lambda event: event.time_ms)
+    if omissions:
+        raise PartialResultError("; ".join(omissions), events)
+    return events
 
 
 async def read_history(history: EventHistory, warn: Callable[[str], None]) -> list[Event]:

@@ -11,14 +11,14 @@ import typer
 from bkctl.cli.app import single_command
 from bkctl.cli.confirm import note
 from bkctl.cli.event_loop import run
-from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.options import Output, global_options
+from bkctl.cli.partial_results import accept_partial, exit_if_partial
 from bkctl.cli.render import Column, Row, RowWriter
 from bkctl.cli.rows.options import warn_if_held_back
 from bkctl.cli.shared.snapshots import Refresh, poll_snapshots
 from bkctl.cli.standard_input import InputFile
 from bkctl.cli.traits import CLUSTER_OPTIONS, Ignored, Traits
-from bkctl.errors import BadInputError, MetadataStoreError
+from bkctl.errors import BadInputError, MetadataStoreError, PartialResultError
 from bkctl.filters.quantities import parse_since
 from bkctl.runtime.paths import is_regular_file
 from bkctl.runtime.text import count_of
@@ -105,12 +105,12 @@ def events(
         return
     if follow:
         warn_if_held_back()
-    is_complete = run(
+    partial = run(
         _print_events(writer, since_ms, follow=follow, refresh_s=refresh, ledgers=ledgers), follows=follow
     )
     writer.end()
-    if not is_complete and not follow:
-        raise typer.Exit(ExitCode.PARTIAL)
+    if not follow:
+        exit_if_partial(partial)
 
 
 def _is_for_reading() -> bool:
@@ -143,30 +143,30 @@ def _print_recorded(writer: RowWriter, path: Path, since_ms: int, *, ledgers: bo
 
 async def _print_events(
     writer: RowWriter, since_ms: int | None, *, follow: bool, refresh_s: float, ledgers: bool
-) -> bool:
-    """Print the events, and return whether none of the past ones is missing."""
+) -> PartialResultError | None:
+    """Print the events, and return the error if past ones are missing."""
     from bkctl.cli.shared.snapshots import open_store
     from bkctl.metadata.event_history import EventHistory
     from bkctl.monitoring.event_log import EventMerger
     from bkctl.monitoring.past_events import read_events, read_history
 
     store, merger = await open_store(), EventMerger()
-    history, omissions = EventHistory(store.tree, store.root), list[str]()
+    history, partial = EventHistory(store.tree, store.root), None
     try:
         if since_ms is None:
             merger.skip(await read_history(history, note))
         else:
-            past = await read_events(store, since_ms, omissions.append, ledgers=ledgers, merger=merger)
-            for omission in omissions:
-                note(omission, despite_quiet=True)
+            past, partial = await accept_partial(read_events(store, since_ms, ledgers=ledgers, merger=merger))
+            if partial and follow:
+                note(str(partial), despite_quiet=True)
             writer.write(map(_row, past))
-            if not (past or follow or omissions):
+            if not (past or follow or partial):
                 note("the metadata store has nothing since then")
         if follow:
             await _follow(writer, history, merger, refresh_s, ledgers=ledgers)
     finally:
         await store.close()
-    return not omissions
+    return partial
 
 
 async def _follow(

@@ -5,6 +5,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, BinaryIO, Unpack
 
 from bkctl.client.arguments import PATH, POSITIVE_INT, checked, not_empty, optional
+from bkctl.errors import PartialResultError
 from bkctl.operations.api.base import AdminBase, changing, ledger_id_list, undoable
 from bkctl.operations.api.declaration import changes_only_files, unless_raised
 from bkctl.operations.files import FilePath
@@ -26,7 +27,7 @@ if TYPE_CHECKING:
 class BackupOperations(AdminBase):
     """Operations that save, verify and restore metadata."""
 
-    @changing(succeeded=lambda result: not result.omissions, changes_cluster=changes_only_files)
+    @changing(succeeded=unless_raised, changes_cluster=changes_only_files)
     async def backup_metadata(
         self,
         destination: FilePath | BinaryIO,
@@ -46,19 +47,20 @@ class BackupOperations(AdminBase):
             progress: Receives progress events and warnings.
 
         Returns:
-            What the backup contains. It is incomplete if it has `omissions`.
+            What the backup contains.
 
         Raises:
+            PartialResultError: The backup was written, but may lack metadata; see the result's `omissions`.
             ConflictError: The file exists.
             BadInputError: The file cannot be created.
         """
         from bkctl.operations.metadata.backup_file import write_backup
 
         source = (await self._live_backup())._replace(skips_unsearched=skip_unreadable)
-        return await write_backup(source, destination, progress)
+        return _require_complete(await write_backup(source, destination, progress))
 
     @checked(directory=not_empty(PATH))
-    @changing(succeeded=lambda result: not result.omissions, changes_cluster=changes_only_files)
+    @changing(succeeded=unless_raised, changes_cluster=changes_only_files)
     async def rotate_backups(
         self,
         directory: FilePath,
@@ -78,9 +80,10 @@ class BackupOperations(AdminBase):
             progress: Receives progress events and warnings.
 
         Returns:
-            What the backup contains, its file, and the deleted files. It is incomplete if it has `omissions`.
+            What the backup contains, its file, and the deleted files.
 
         Raises:
+            PartialResultError: The backup was written, but may lack metadata; see the result's `omissions`.
             BadInputError: `keep` is less than 1, or a file cannot be created or deleted.
             CorruptDataError: The new backup cannot be read back, so nothing was deleted.
             RefusedError: A shard of the metadata store is older, so nothing was written or deleted.
@@ -88,7 +91,7 @@ class BackupOperations(AdminBase):
         from bkctl.operations.metadata.backup_rotation import rotate_backups
 
         source = (await self._live_backup())._replace(skips_unsearched=skip_unreadable)
-        return await rotate_backups(source, Path(directory), keep, progress)
+        return _require_complete(await rotate_backups(source, Path(directory), keep, progress))
 
     async def preview_backup_rotation(
         self, directory: FilePath, *, keep: int | None = None, progress: ProgressCallback | None = None
@@ -387,3 +390,9 @@ class BackupOperations(AdminBase):
         from bkctl.operations.metadata.backup import read_live_backup
 
         return await read_live_backup(self._store.tree, self._store.uri, self._store.layout.manager)
+
+
+def _require_complete(backup: "BackupResult") -> "BackupResult":
+    if backup.omissions:
+        raise PartialResultError("; ".join(backup.omissions), backup)
+    return backup

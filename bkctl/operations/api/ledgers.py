@@ -13,12 +13,14 @@ from bkctl.client.arguments import (
     one_of,
 )
 from bkctl.client.replication import ARGUMENT_NAMES, RequestedReplication
+from bkctl.errors import PartialResultError
 from bkctl.metadata.deletion_pause import set_deletions_paused
 from bkctl.operations.api.base import AdminBase, changing, ledger_id_list, undoable
 from bkctl.operations.api.declaration import unless_raised
-from bkctl.operations.bookies.common import warn_if_unknown
+from bkctl.operations.bookies.common import bookies_ignoring_pause, warn_if_unknown
 from bkctl.operations.files import FilePath
 from bkctl.operations.progress import ProgressCallback
+from bkctl.runtime.text import count_of
 from bkctl.types import MetadataState
 
 if TYPE_CHECKING:
@@ -46,7 +48,7 @@ class LedgerOperations(AdminBase):
         older_than_ms: float | None = None,
         progress: ProgressCallback | None = None,
     ) -> "LedgerListing":
-        """List ledgers with their metadata. Corrupt ledgers and stray nodes are skipped with a warning.
+        """List ledgers with their metadata.
 
         The result holds all selected ledgers in memory. Use `count_ledgers` if only their number is needed.
 
@@ -63,6 +65,7 @@ class LedgerOperations(AdminBase):
 
         Raises:
             BadInputError: A criterion is invalid.
+            PartialResultError: Corrupt ledgers or stray nodes were left out.
         """
         from bkctl.operations.ledgers.scan import LedgerFilter, LedgerListing, SkipReport, select_ledgers
 
@@ -71,8 +74,7 @@ class LedgerOperations(AdminBase):
         await warn_if_unknown(self._store, bookie, progress)
         groups = select_ledgers(self._store.ledgers, wanted, skipped, progress)
         ledgers = {ledger_id: metadata async for group in groups for ledger_id, metadata in group}
-        skipped.finish()
-        return LedgerListing(ledgers, skipped.count)
+        return skipped.require_complete(LedgerListing(ledgers, skipped.count))
 
     async def count_ledgers(
         self,
@@ -98,6 +100,7 @@ class LedgerOperations(AdminBase):
 
         Raises:
             BadInputError: A criterion is invalid.
+            PartialResultError: Stray nodes, or with a filter corrupt ledgers, were left out.
         """
         from bkctl.operations.ledgers.scan import LedgerFilter, count_ledgers
 
@@ -172,13 +175,20 @@ class LedgerOperations(AdminBase):
         """Keep all bookies from deleting ledgers and moved replicas, so that `undo` remains possible.
 
         The pause is stored in the metadata store, so it survives restarts and needs no running bookie. It
-        lasts until `resume_deletions`, even if disks fill up. Apache bookies, and those of bkctl 0.6.0 or
-        earlier, ignore it.
+        lasts until `resume_deletions`, even if disks fill up. Bookies of bkctl 0.6.0 or earlier ignore it.
 
         Returns:
             False if deletions were already paused.
+
+        Raises:
+            PartialResultError: The pause is stored, but Apache bookies are registered, which ignore it.
         """
-        return await set_deletions_paused(self._store.tree, self._store.root, True)
+        changed = await set_deletions_paused(self._store.tree, self._store.root, True)
+        if ignoring := ", ".join(await bookies_ignoring_pause(self._store)):
+            raise PartialResultError(
+                f"Apache bookies ignore the pause, so stop them to keep the ledgers: {ignoring}", changed
+            )
+        return changed
 
     @undoable(succeeded=unless_raised)
     async def resume_deletions(self) -> bool:
@@ -198,10 +208,10 @@ class LedgerOperations(AdminBase):
     ) -> "LedgerExportResult":
         """Copy ledgers with all their entries into a tar archive, and verify the digest of each entry.
 
-        An open ledger is exported as a snapshot, with every entry that was acknowledged before. It fails with
-        `UnconfirmedEndError` if its writer does not confirm them. An interrupted export to a file leaves
-        `FILE.part`, which the same call resumes. The archive contains ledger passwords, so only its owner can
-        read the file.
+        An open ledger is exported as a snapshot, with every entry that was acknowledged before. It is left
+        out with `UnconfirmedEndError` if its writer does not confirm them. An interrupted export to a file
+        leaves `FILE.part`, which the same call resumes. The archive contains ledger passwords, so only its
+        owner can read the file.
 
         Args:
             ledger_ids: The ledgers.
@@ -209,9 +219,10 @@ class LedgerOperations(AdminBase):
             progress: Receives progress events and warnings.
 
         Returns:
-            The outcome for each ledger. A ledger that fails before any of it is written raises no error.
+            The outcome for each ledger.
 
         Raises:
+            PartialResultError: The archive is valid, but lacks the ledgers that have an error in the result.
             ConflictError: The file exists.
             BadInputError: The file cannot be written, or `FILE.part` belongs to another export or is
                 outdated.
@@ -219,7 +230,11 @@ class LedgerOperations(AdminBase):
         """
         from bkctl.operations.ledgers.export import export_ledgers
 
-        return await export_ledgers(self._client, ledger_id_list(ledger_ids), destination, progress)
+        result = await export_ledgers(self._client, ledger_id_list(ledger_ids), destination, progress)
+        if errors := result.errors:
+            message = f"the archive lacks {count_of(len(errors), 'ledger')}; first: {errors[0]}"
+            raise PartialResultError(message, result) from errors[0]
+        return result
 
     @staticmethod
     async def check_ledger_archive(source: FilePath | BinaryIO) -> "LedgerImportResult":

@@ -437,15 +437,16 @@ class ReplicaOperations(AdminBase):
             progress: Receives progress events.
 
         Returns:
-            The outcome of each ledger.
+            The outcome of each ledger. The ledgers in `failed` have not moved.
 
         Raises:
+            PartialResultError: The moves have ended, but the plan has left out a bookie or further ledgers.
             RefusedError: The placement settings cannot be honoured.
             NotRecordedError: The undo log cannot be written.
         """
         from bkctl.operations.bookies.evacuation import EvacuationOutcome
         from bkctl.operations.bookies.gc import free_moved_replicas
-        from bkctl.operations.bookies.rebalance import rebalance
+        from bkctl.operations.bookies.rebalance import find_omissions, rebalance
         from bkctl.operations.bookies.recover import MoveResult, RecoveryOptions
 
         result = result or MoveResult()
@@ -459,4 +460,6 @@ class ReplicaOperations(AdminBase):
             result.collecting = await free_moved_replicas(
                 self._store, sources, self._admin_access, progress, everywhere=collect_garbage
             )
+        if error := find_omissions(plan, result):
+            raise error
         return result

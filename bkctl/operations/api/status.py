@@ -4,6 +4,7 @@ from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
 from bkctl.client.arguments import TEXT, TIMEOUT_S, checked, list_of, optional
+from bkctl.errors import PartialResultError
 from bkctl.operations.api.base import AdminBase
 from bkctl.operations.bookies.common import parse_bookie_id
 
@@ -78,6 +79,7 @@ class StatusOperations(AdminBase):
 
         Raises:
             BadInputError: `within_s` is not positive.
+            PartialResultError: The scan has not counted all ledgers.
         """
         from bkctl.operations.status.autorecovery import read_status
 
@@ -86,7 +88,12 @@ class StatusOperations(AdminBase):
             snapshot = await poller.collect_once()
         finally:
             await poller.close()
-        return await read_status(self._store.underreplication, snapshot)
+        status = await read_status(self._store.underreplication, snapshot)
+        if scan and not status.underreplicated_complete:
+            raise PartialResultError(
+                "the count may be too low: a bookie does not respond, or the scan needs more time", status
+            )
+        return status
 
     async def gc_status(self, bookie_id: str) -> "GcStatus":
         """Ask a running bookie for the state of its garbage collector.

@@ -6,7 +6,6 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, NamedTuple
 
 from bkctl.errors import BkctlError, RefusedError
-from bkctl.formats.service_info import IDENTITY_PROPERTY
 from bkctl.formats.space_obstacles import DELETIONS_PAUSED
 from bkctl.metadata.deletion_pause import are_deletions_paused
 from bkctl.operations.bookies.control import call_bookie, call_own_bookie
@@ -156,16 +155,6 @@ async def require_deletions_allowed(store: "MetadataStore") -> None:
 async def release_ledgers(store: "MetadataStore", bookie_id: BookieId, count: int) -> None:
     """Delete a bookie's retained ledgers, if their number is still `count`."""
     await call_own_bookie(store, bookie_id, lambda admin: admin.release_ledgers(count))
-
-
-async def bookies_ignoring_pause(store: "MetadataStore") -> list[BookieId]:
-    """Return the registered bookies that are not known to be bkctl's, which alone pause their deletions."""
-    infos = await store.registration.service_infos(sorted((await store.registration.sets()).registered))
-    return [
-        bookie_id
-        for bookie_id, info in infos.items()
-        if isinstance(info, BkctlError) or IDENTITY_PROPERTY not in info.properties
-    ]
 
 
 async def ids_in_use(store: "MetadataStore", retained: Mapping[BookieId, Sequence[int]]) -> list[int]:

@@ -12,7 +12,13 @@ from functools import partial
 
 from bkctl.autorecovery.auditor.bookie_check import ledger_bookies
 from bkctl.client.bookkeeper import BookKeeper
-from bkctl.errors import BkctlError, BookieHandleNotAvailableError, CorruptDataError, NotEnoughBookiesError
+from bkctl.errors import (
+    BkctlError,
+    BookieHandleNotAvailableError,
+    CorruptDataError,
+    NotEnoughBookiesError,
+    PartialResultError,
+)
 from bkctl.formats import isolation, ledger_metadata
 from bkctl.formats.ledger_metadata import is_unfinished_import
 from bkctl.formats.ledger_path import parse_ledger_path
@@ -47,6 +53,7 @@ class RebalancePlan:
         passed_over: The number of small replicas that were not considered, to bound memory. If it is not 0,
             another plan may find more moves.
         unresponsive: The registered bookies that are left out because they did not report their disk usage.
+        max_skew: The difference between the disks that was requested.
     """
 
     disks: dict[BookieId, Disk]
@@ -54,6 +61,7 @@ class RebalancePlan:
     locations: dict[BookieId, str]
     passed_over: int = 0
     unresponsive: tuple[BookieId, ...] = ()
+    max_skew: float = 0
 
     @property
     def skew(self) -> float:
@@ -72,6 +80,18 @@ class RebalancePlan:
         for move in self.balance.moves:
             sizes[move.replicas.ledger_id] += move.replicas.size_bytes
         return dict(sizes)
+
+
+def find_omissions(plan: RebalancePlan, result: MoveResult) -> PartialResultError | None:
+    """Return the error for a plan that does not balance the whole cluster, even if all its moves succeed."""
+    omissions = []
+    if plan.unresponsive:
+        omissions.append(
+            f"bookies without a reported disk usage are left out: {', '.join(plan.unresponsive)}"
+        )
+    if plan.passed_over and not plan.balance.is_cut and plan.expected_skew > plan.max_skew:
+        omissions.append("there are more ledgers to move")
+    return PartialResultError(f"{'; '.join(omissions)}; rebalance again", result) if omissions else None
 
 
 def uncollected_bytes(plan: RebalancePlan, result: MoveResult) -> dict[BookieId, int]:
@@ -129,7 +149,7 @@ async def plan_rebalance(
         bookie_id: _with_ledgers(disk, live[bookie_id], left[bookie_id]) for bookie_id, disk in disks.items()
     }
     plan = plan_balance(disks, candidates, locations, max_skew, bytes_max, hosts)
-    return RebalancePlan(disks, plan, locations, candidates.passed_over, unresponsive)
+    return RebalancePlan(disks, plan, locations, candidates.passed_over, unresponsive, max_skew)
 
 
 async def _read_marked(store: MetadataStore) -> set[LedgerId]:

@@ -94,7 +94,7 @@ class ReplacementPlan:
     Attributes:
         old: The bookie that no longer runs.
         new: The bookie that has its disks.
-        ledgers: The ledgers to change.
+        ledgers: The ledgers to change, followed by those whose corrupt metadata may name `old`.
     """
 
     old: BookieId
@@ -301,12 +301,12 @@ async def plan_replacement(
     """Find the first `limit` ledgers that name `old`. Raises RefusedError, NotFoundError."""
     require_successor(old, new)
     await _check_registrations(store, old, new)
-    found: list[LedgerId] = []
+    found, skipped = list[LedgerId](), SkipReport(progress)
     with report_step(progress, "ledgers", None) as update:
-        async for group in all_metadata(store.ledgers, SkipReport(progress)):
+        async for group in all_metadata(store.ledgers, skipped):
             found += [i for i, m in group if any(old in segment.ensemble for segment in m.segments)]
             update(len(found), f"{len(found):,} name it")
-    return ReplacementPlan(old, new, found[:limit])
+    return ReplacementPlan(old, new, (found + skipped.corrupt)[:limit])
 
 
 async def _check_registrations(store: MetadataStore, old: BookieId, new: BookieId) -> None:

@@ -5,11 +5,12 @@ from contextlib import aclosing
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, NamedTuple
 
-from bkctl.errors import BadInputError, MetadataSerializationError
+from bkctl.errors import BadInputError, MetadataSerializationError, PartialResultError
 from bkctl.formats.bookie_id import parse as parse_bookie_id
 from bkctl.formats.ledger_metadata import STATE_NAMES, state_name
 from bkctl.operations.progress import ProgressCallback, notify, report_step
 from bkctl.runtime.advice import Command
+from bkctl.runtime.text import count_of
 from bkctl.runtime.timestamps import is_older, now_ms
 from bkctl.types import BookieId, LedgerId, LedgerMetadata, MetadataState
 
@@ -25,7 +26,9 @@ class SkipReport:
 
     def __init__(self, progress: ProgressCallback | None = None) -> None:
         self._progress = progress
+        self._first = ""
         self.count = 0
+        self.corrupt: list[LedgerId] = []
 
     def stray(self, path: str) -> None:
         """Count a node in the ledger hierarchy that is not a ledger."""
@@ -36,6 +39,7 @@ class SkipReport:
 
     def note(self, what: str) -> None:
         """Count one skipped item with its description."""
+        self._first = self._first or what
         self.count += 1
         if self.count <= _REPORTED_MAX:
             notify(self._progress, f"skipped: {what}")
@@ -44,6 +48,14 @@ class SkipReport:
         """Report the number of items that were only counted."""
         if self.count > _REPORTED_MAX:
             notify(self._progress, f"skipped: {self.count - _REPORTED_MAX:,} more")
+
+    def require_complete[T](self, result: T) -> T:
+        """Call `finish`, and return the scan's result. Raises PartialResultError if anything was skipped."""
+        self.finish()
+        if self.count:
+            skipped = count_of(self.count, "corrupt ledger or stray node", "corrupt ledgers or stray nodes")
+            raise PartialResultError(f"the result leaves out {skipped}; first: {self._first}", result)
+        return result
 
 
 async def all_metadata(
@@ -54,6 +66,7 @@ async def all_metadata(
         async for group in groups:
             for ledger_id, found in group:
                 if isinstance(found, MetadataSerializationError):
+                    skipped.corrupt.append(ledger_id)
                     skipped.note(f"ledger {ledger_id}: {found}")
             yield [(ledger_id, found) for ledger_id, found in group if isinstance(found, LedgerMetadata)]
 
@@ -182,5 +195,4 @@ async def count_ledgers(
     else:
         async for group in select_ledgers(ledgers, wanted, skipped, progress):
             count += len(group)
-    skipped.finish()
-    return LedgerCount(count, skipped.count)
+    return skipped.require_complete(LedgerCount(count, skipped.count))

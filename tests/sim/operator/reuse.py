@@ -122,7 +122,7 @@ class ReuseSimulation(Simulation):
             [e.ledger_id for e in ledgers], file
         )
         is_unchanged = deletions == self.oracle.deletions and all(ledger.exists for ledger in ledgers)
-        if self._archive is None and ledgers and is_unchanged and not result.errors:
+        if self._archive is None and ledgers and is_unchanged:
             self._archive = file.getvalue()
             for ledger, exported in zip(ledgers, result.ledgers, strict=True):
                 ledger.archived = exported.entries

@@ -10,6 +10,7 @@ from typing import Any
 
 import pytest
 
+from bkctl.errors import PartialResultError
 from bkctl.operations import BlockingBookKeeperAdmin, Notice, Progress
 from bkctl.operations.metadata import backup, backup_rotation
 from bkctl.operations.metadata.backup_file import write_backup
@@ -120,8 +121,9 @@ def test_a_backup_stays_if_its_streams_can_no_longer_be_read(
     (old,) = fill(uri, directory, 1)
     monkeypatch.setattr(backup, "find_namespaces", without_permission)
     events = list[Progress | Notice]()
-    with BlockingBookKeeperAdmin(uri) as admin:
-        assert admin.rotate_backups(directory, keep=1, progress=events.append).deleted == ()
+    with BlockingBookKeeperAdmin(uri) as admin, pytest.raises(PartialResultError) as partial:
+        admin.rotate_backups(directory, keep=1, progress=events.append)
+    assert partial.value.result.deleted == ()
     assert f"{old} has the streams of /logs" in str(events)
 
 

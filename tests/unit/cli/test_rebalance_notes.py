@@ -37,3 +37,4 @@ def test_a_run_that_needs_another_one_is_partial(
     plan = RebalancePlan(disks, BalancePlan(disks), {}, passed_over, down)
     monkeypatch.setattr(BookKeeperAdmin, "plan_rebalance", AsyncMock(return_value=plan))
     assert bkctl("cluster", "rebalance", "--yes", "-u", uri).code == code
+    assert bkctl("cluster", "rebalance", "--dry-run", "-u", uri).code == code

@@ -9,7 +9,13 @@ import pytest
 
 from bkctl.autorecovery.event_reporter import report_replication
 from bkctl.autorecovery.statistics import WorkerStatistics
-from bkctl.errors import MetadataAccessError, MetadataMigratingError, MetadataUnreachableError, NoClusterError
+from bkctl.errors import (
+    MetadataAccessError,
+    MetadataMigratingError,
+    MetadataUnreachableError,
+    NoClusterError,
+    PartialResultError,
+)
 from bkctl.formats.events import Event, Report, Severity, Topic, Transition
 from bkctl.formats.maintenance import OPERATION_PREFIX, Reservation
 from bkctl.metadata.cluster import nuke_cluster
@@ -172,10 +178,9 @@ async def test_a_deleted_cluster_is_not_created_again(store, history):
 @with_store
 async def test_a_reader_without_permission_gets_the_other_events(store, history):
     await store.tree.create(REGISTRATION)
-    warnings = []
-    with patch.object(EventHistory, "read", side_effect=MetadataAccessError("denied")):
-        found = await read_events(store, 0, warnings.append, ledgers=False)
-    assert ([each.kind for each in found], warnings) == (
-        ["bookie_rw"],
-        ["without the history of events: denied"],
-    )
+    with (
+        patch.object(EventHistory, "read", side_effect=MetadataAccessError("denied")),
+        pytest.raises(PartialResultError, match="without the history of events: denied") as partial,
+    ):
+        await read_events(store, 0, ledgers=False)
+    assert [each.kind for each in partial.value.result] == ["bookie_rw"]

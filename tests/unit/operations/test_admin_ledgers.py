@@ -14,6 +14,7 @@ from bkctl.errors import (
     IncorrectParameterError,
     NoSuchLedgerOnMetadataServerError,
     NotRecordedError,
+    PartialResultError,
     RefusedError,
 )
 from bkctl.formats.ledger_path import ledger_path
@@ -45,14 +46,20 @@ async def test_a_listing_filters_ledgers_and_reports_what_it_skips(uri: str) -> 
     async with session(uri) as store:
         await store.tree.set(ledger_path(store.root, store.layout.manager, corrupt_id), b"x", ANY_VERSION)
     async with await BookKeeperAdmin.connect(uri) as admin:
-        listing = await admin.list_ledgers(progress=(events := Events()).append)
+        with pytest.raises(PartialResultError, match=f"ledger {corrupt_id}") as partial:
+            await admin.list_ledgers(progress=(events := Events()).append)
+        listing = partial.value.result
         assert (list(listing.ledgers), listing.skipped) == ([open_id, closed_id], 1)
         assert [notice.split(":")[1] for notice in events.notices] == [f" ledger {corrupt_id}"]
         assert events[-1] == Progress("ledgers", 2, None, finished=True)
+        with pytest.raises(PartialResultError) as partial:
+            await admin.count_ledgers(state="closed")
+        assert (partial.value.result.count, partial.value.result.skipped) == (1, 1)
+        assert (await admin.count_ledgers()).count == 3
+        await admin.delete_ledgers(await admin.plan_ledger_deletion([corrupt_id]))
         assert list((await admin.list_ledgers(state=MetadataState.OPEN)).ledgers) == [open_id]
         assert (await admin.count_ledgers(state="closed", bookie="b1:3181")).count == 1
         assert (await admin.count_ledgers(bookie="b2:3181")).count == 0
-        assert (await admin.count_ledgers()).count == 3
         with pytest.raises(BadInputError, match="unknown state 'shut'"):
             await admin.list_ledgers(state="shut")
 
@@ -186,7 +193,9 @@ async def test_an_interrupted_export_resumes_and_imports_without_an_undo_record(
         with pytest.raises(InterruptedError):
             await admin.export_ledgers([ledger_id], file, progress=interrupt)
         assert not file.exists()
-        result = await admin.export_ledgers([99, ledger_id], str(file), progress=(events := Events()).append)
+        with pytest.raises(PartialResultError, match="lacks 1 ledger") as partial:
+            await admin.export_ledgers([99, ledger_id], str(file), progress=(events := Events()).append)
+        result = partial.value.result
         assert [event.done for event in events if isinstance(event, Progress)] == [0, 8, 10, 10]
         assert [(each.ledger_id, each.entries) for each in result.ledgers] == [(ledger_id, 10), (99, 0)]
         assert list(map(type, result.errors)) == [NoSuchLedgerOnMetadataServerError]

@@ -8,7 +8,7 @@ from dataclasses import replace
 import pytest
 
 from bkctl.client import BookKeeper
-from bkctl.errors import CorruptDataError, LedgerFencedError, ReadError
+from bkctl.errors import CorruptDataError, LedgerFencedError, PartialResultError, ReadError
 from bkctl.formats import ledger_metadata
 from bkctl.metadata.import_progress import ImportProgress
 from bkctl.operations import BookKeeperAdmin, Progress
@@ -89,8 +89,9 @@ async def test_the_ledger_of_a_killed_import_is_unreadable_until_it_is_resumed(u
         for opening in client.open_ledger(ledger_id), open_reader(client, ledger_id, None):
             with pytest.raises(ReadError, match="its import has not finished"):
                 await opening
-        exported = await BookKeeperAdmin.from_client(client).export_ledgers([ledger_id], io.BytesIO())
-        assert [*map(type, exported.errors)] == [ReadError]
+        with pytest.raises(PartialResultError) as partial:
+            await BookKeeperAdmin.from_client(client).export_ledgers([ledger_id], io.BytesIO())
+        assert [*map(type, partial.value.result.errors)] == [ReadError]
         with pytest.raises(CorruptDataError):  # the ledger may have entries that this archive has lost
             await run_import(client, corrupt_archive(), new_ids=new_ids)
         assert ledger_id in await stored_ids(uri)

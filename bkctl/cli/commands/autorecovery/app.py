@@ -19,12 +19,13 @@ from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.option_checks import check_columns
 from bkctl.cli.option_groups import OptionGroup
 from bkctl.cli.options import global_options, is_dry_run
+from bkctl.cli.partial_results import accept_partial
 from bkctl.cli.render import Column, Row
 from bkctl.cli.run_admin import run_on_store
 from bkctl.cli.shared.bookie_options import LocalBookie
 from bkctl.cli.shared.status_rows import status_row
 from bkctl.cli.traits import Traits
-from bkctl.errors import NotFoundError, RefusedError
+from bkctl.errors import NotFoundError, PartialResultError, RefusedError
 from bkctl.operations.metadata import autorecovery as control
 from bkctl.runtime.advice import Advice, Command
 from bkctl.runtime.log_format import print_ready
@@ -189,7 +190,7 @@ def status() -> None:
 
     Exit code 9: not all ledgers were counted.
     """
-    rows = run(_status(metadata_uri()))
+    rows, partial = run(_status(metadata_uri()))
     columns = [column for column in _STATUS_COLUMNS if not column.wide]
     emit_descriptions(
         "AutoRecovery",
@@ -198,7 +199,7 @@ def status() -> None:
         lambda row: Description("autorecovery", fields_of(row, columns)),
     )
     _note_status(*rows)
-    if not rows[0]["underreplicated_complete"]:
+    if partial:
         raise typer.Exit(ExitCode.PARTIAL)
 
 
@@ -218,12 +219,15 @@ async def _switch(uri: str, *, on: bool) -> list[Row]:
     async with metadata_store(uri) as store:
         preview("enables autorecovery" if on else "disables autorecovery, so that nothing is re-replicated")
         await control.switch_autorecovery(store, on=on)
-    return await _status(uri, scan=on)
+    rows, _ = await _status(uri, scan=on)  # the switch has succeeded, however complete the count is
+    return rows
 
 
-async def _status(uri: str, *, scan: bool = True) -> list[Row]:
+async def _status(uri: str, *, scan: bool = True) -> tuple[list[Row], PartialResultError | None]:
     async with open_admin(uri) as admin:
-        return [status_row(await admin.autorecovery_status(scan=scan, within_s=global_options().timeout_s))]
+        call = admin.autorecovery_status(scan=scan, within_s=global_options().timeout_s)
+        found, partial = await accept_partial(call)
+    return [status_row(found)], partial
 
 
 @app.command("auditor")
@@ -280,7 +284,8 @@ def audit(
         preview(f"makes these checks due now: {', '.join(check.value for check in checks)}")
         run_on_store(uri, lambda store: control.make_checks_due(store, [Check[c.name] for c in checks]))
         due = f"these checks are due now: {', '.join(check.value for check in checks)}"
-        emit_sentences("AutoRecovery", run(_status(uri, scan=False)), _CHECK_COLUMNS, lambda _: due)
+        rows, _ = run(_status(uri, scan=False))
+        emit_sentences("AutoRecovery", rows, _CHECK_COLUMNS, lambda _: due)
         note("takes effect within a minute; an Apache auditor must be restarted")
     else:
         row = run_on_store(uri, _ask)

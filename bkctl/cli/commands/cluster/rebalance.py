@@ -12,6 +12,7 @@ from bkctl.cli.confirm import confirm_change, note
 from bkctl.cli.dry_run import metadata_uri_to_plan
 from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.options import GlobalOptions, Output, global_options, is_dry_run
+from bkctl.cli.partial_results import accept_partial, exit_if_partial
 from bkctl.cli.render import Column, RowWriter
 from bkctl.cli.run_admin import run_admin
 from bkctl.cli.shared.replica_moves import COLLECTS_GARBAGE, MOVE_RESULT_COLUMNS, MoveRows, NoGc, Rate
@@ -92,7 +93,7 @@ def rebalance(
     Exit code 9: some ledgers did not move, a bookie did not respond, or another run is needed; 124:
     --timeout expired.
     """
-    from bkctl.operations.bookies.rebalance import uncollected_bytes
+    from bkctl.operations.bookies.rebalance import find_omissions, uncollected_bytes
     from bkctl.operations.bookies.recover import MoveResult
 
     bytes_per_s = math.ceil(rate or 0)
@@ -106,6 +107,7 @@ def rebalance(
     if is_dry_run():
         _show_plan(found)
         _report_imbalance(found, uncollected_bytes(found, MoveResult()), max_skew / 100)
+        exit_if_partial(find_omissions(found, MoveResult()))
         return
     if sizes := found.sizes:
         confirm_change(
@@ -119,21 +121,23 @@ def rebalance(
         if sizes:
             run_admin(
                 uri,
-                lambda admin, progress: admin.rebalance(
-                    found,
-                    bytes_per_second=bytes_per_s,
-                    collect_if_short=not no_gc,
-                    on_ledger=rows.write,
-                    result=rows.result,
-                    progress=progress,
+                lambda admin, progress: accept_partial(
+                    admin.rebalance(
+                        found,
+                        bytes_per_second=bytes_per_s,
+                        collect_if_short=not no_gc,
+                        on_ledger=rows.write,
+                        result=rows.result,
+                        progress=progress,
+                    )
                 ),
                 busy=True,
             )
     finally:
         rows.end()
     _report_imbalance(found, uncollected_bytes(found, rows.result), max_skew / 100)
-    is_unfinished = found.passed_over and not found.balance.is_cut and found.expected_skew > max_skew / 100
-    if rows.result.failed or is_unfinished or found.unresponsive:
+    exit_if_partial(find_omissions(found, rows.result))  # also for a plan without moves
+    if rows.result.failed:
         raise typer.Exit(ExitCode.PARTIAL)
 
 
@@ -194,9 +198,7 @@ def _report_imbalance(found: "RebalancePlan", uncollected: Mapping[BookieId, int
     elif apart <= max_skew:
         if not found.balance.moves:
             note(f"nothing has to move: the disks are {format_percent(apart)} apart")
-    elif found.passed_over:
-        note("there are more ledgers to move: run the command again")
-    else:
+    elif not found.passed_over:
         note(
             f"the disks stay {format_percent(apart)} apart: no other closed ledger can move to an emptier one"
         )

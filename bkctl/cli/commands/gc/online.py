@@ -13,6 +13,7 @@ from bkctl.cli.description import emit_sentences, emit_status
 from bkctl.cli.event_loop import run as run_coroutine
 from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.options import is_dry_run
+from bkctl.cli.partial_results import accept_partial, exit_if_partial
 from bkctl.cli.progress import progress
 from bkctl.cli.render import Column
 from bkctl.cli.run_admin import run_admin, run_on_store
@@ -235,7 +236,9 @@ def _change_deletions(bookies: Bookies, names_compactions: bool, *, paused: bool
         was_paused = run_on_store(uri, lambda store: are_deletions_paused(store.tree, store.root))
         change = f"{verb}s the deletion of ledgers and moved replicas on all bookies"
         preview("changes nothing" if was_paused == paused else change)
-    changed = run_admin(uri, lambda admin, _: admin.pause_deletions() if paused else admin.resume_deletions())
+    changed, partial = run_admin(
+        uri, lambda admin, _: accept_partial(admin.pause_deletions() if paused else admin.resume_deletions())
+    )
     resumed = "deletions are resumed" if changed else "deletions were not paused"
     row = {"deletions_paused": paused, "changed": changed}
     emit_sentences(
@@ -243,12 +246,7 @@ def _change_deletions(bookies: Bookies, names_compactions: bool, *, paused: bool
     )
     if paused:
         note("disks can fill up meanwhile")
-        if ignoring := run_on_store(uri, gc.bookies_ignoring_pause):
-            note(
-                f"Apache bookies ignore the pause, so stop them to keep the ledgers: {', '.join(ignoring)}",
-                despite_quiet=True,
-            )
-            raise typer.Exit(ExitCode.PARTIAL)
+    exit_if_partial(partial)
 
 
 def _change(

@@ -8,6 +8,7 @@ import typer
 from bkctl.cli.arguments import LedgerArguments, parse_ledger_ids
 from bkctl.cli.context import metadata_uri
 from bkctl.cli.description import emit_sentences
+from bkctl.cli.partial_results import accept_partial
 from bkctl.cli.render import Column, Row
 from bkctl.cli.run_admin import run_admin
 from bkctl.cli.shared.id_lists import exit_if_failed
@@ -55,9 +56,11 @@ def export(
         raise BadInputError("cannot write a binary archive to a terminal; use --to FILE or a pipe")
     ledger_ids = parse_ledger_ids(ledgers)
     destination = sys.stdout.buffer if to == "-" else to
-    result = run_admin(
+    result, _ = run_admin(  # the ledgers' own errors determine the exit code
         metadata_uri(),
-        lambda admin, progress: admin.export_ledgers(ledger_ids, destination, progress=progress),
+        lambda admin, progress: accept_partial(
+            admin.export_ledgers(ledger_ids, destination, progress=progress)
+        ),
         busy=True,
     )
     rows, errors = list(map(_row, result.ledgers)), result.errors

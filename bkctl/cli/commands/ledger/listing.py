@@ -10,9 +10,9 @@ import typer
 from bkctl.cli.arguments import parse_custom_metadata
 from bkctl.cli.context import metadata_store, metadata_uri
 from bkctl.cli.event_loop import run
-from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.operation_events import listing_events, show_notice
 from bkctl.cli.options import global_options
+from bkctl.cli.partial_results import accept_partial, exit_if_partial
 from bkctl.cli.render import RowCounter, RowWriter, emit_count, row_filters
 from bkctl.cli.run_admin import run_admin
 from bkctl.cli.shared.ledger_rows import (
@@ -90,15 +90,16 @@ def list_(
     if not count or test is not None or row_filters(global_options(), "count"):
         run(_list(metadata_uri(), wanted, age_ms, test, count=count))
         return
-    found = run_admin(
+    found, partial = run_admin(
         metadata_uri(),
-        lambda admin, progress: admin.count_ledgers(
-            state=state, bookie=bookie, custom_metadata=pairs, older_than_ms=age_ms, progress=progress
+        lambda admin, progress: accept_partial(
+            admin.count_ledgers(
+                state=state, bookie=bookie, custom_metadata=pairs, older_than_ms=age_ms, progress=progress
+            )
         ),
     )
     emit_count("LedgerCount", "count", found.count)
-    if found.skipped:
-        raise typer.Exit(ExitCode.PARTIAL)
+    exit_if_partial(partial)
 
 
 def _parse_match(line: str) -> _LedgerTest:

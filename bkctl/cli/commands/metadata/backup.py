@@ -6,12 +6,12 @@ from typing import Annotated
 
 import typer
 
-from bkctl.cli.confirm import note, preview
+from bkctl.cli.confirm import preview
 from bkctl.cli.context import metadata_uri
 from bkctl.cli.description import emit_sentences
 from bkctl.cli.dry_run import check_cluster
-from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.options import is_dry_run
+from bkctl.cli.partial_results import accept_partial, exit_if_partial
 from bkctl.cli.render import Column, Row
 from bkctl.cli.run_admin import run_admin
 from bkctl.cli.traits import Traits
@@ -83,20 +83,20 @@ def backup(
         if is_dry_run() and file != "-":
             require_new_file(Path(file))
         preview(f"writes a backup of {uri} to {'standard output' if file == '-' else file}")
-        result = run_admin(
+        result, partial = run_admin(
             uri,
-            lambda admin, progress: admin.backup_metadata(
-                destination, skip_unreadable=skip_unreadable, progress=progress
+            lambda admin, progress: accept_partial(
+                admin.backup_metadata(destination, skip_unreadable=skip_unreadable, progress=progress)
             ),
         )
     elif file is None and directory is not None:
         uri = metadata_uri()
         if is_dry_run():
             _preview_rotation(uri, directory, keep)
-        result = run_admin(
+        result, partial = run_admin(
             uri,
-            lambda admin, progress: admin.rotate_backups(
-                directory, keep=keep, skip_unreadable=skip_unreadable, progress=progress
+            lambda admin, progress: accept_partial(
+                admin.rotate_backups(directory, keep=keep, skip_unreadable=skip_unreadable, progress=progress)
             ),
         )
     else:
@@ -116,12 +116,8 @@ def backup(
     emit_sentences(
         "MetadataBackup", [row], [*_COLUMNS, deleted], _sentence, stream=sys.stderr if file == "-" else None
     )
-    for omission in result.omissions:
-        note(omission, despite_quiet=True)
-    if result.unreadable_paths and not skip_unreadable:
-        note("if those nodes belong to other applications, add --skip-unreadable")
-    if result.omissions:
-        raise typer.Exit(ExitCode.PARTIAL)
+    advice = "if those nodes belong to other applications, add --skip-unreadable"
+    exit_if_partial(partial, advice if result.unreadable_paths and not skip_unreadable else "")
 
 
 def _preview_rotation(uri: str, directory: Path, keep: int | None) -> None:
