@@ -63,7 +63,7 @@ RECORDS = (
             MetadataOnly(), MetadataChange("/r2 a --yes", ASKS, ALL, long=False, failing=["/a/b/c a --yes"])),
     Command("rack show", Trips(10), MetadataOnly(), Rows("bookie_id rack")),
     Command("rack check", Trips(21, code=10), MetadataOnly(), Rows("ledger_id state", "--min-racks 2")),
-    Command("rack delete", Example("bookie-1 --yes"), Trips(17, "{bookies} --yes"), MetadataOnly(),
+    Command("rack delete", Example("{racked} --yes"), Trips(17, "{bookies} --yes"), MetadataOnly(),
             MetadataChange("a b --yes", ASKS, ALL, over=3, failing=["c --yes"])),
     Command("metadata ls", Trips(7, "/ledgers/cookies"), MetadataOnly(),
             Rows("name children bytes", "/managed-ledgers/public/default/persistent")),

@@ -52,7 +52,7 @@ class Samples:
             return word
         stopped = self.directory / STOPPED
         match word[1:-1]:
-            case "exported" | "backup" | "doomed_stream" as name:
+            case "exported" | "backup" | "doomed_stream" | "racked" as name:
                 return self._made(name)
             case "ledger":
                 return str(self.ledger)
@@ -86,7 +86,10 @@ class Samples:
                 return str(self.directory / name)
 
     def _made(self, name: str) -> str:
-        """Create an export, a backup, or a stream to delete, and return the arguments that name it."""
+        """Create an export, a backup, or a stream or rack to delete, and return the arguments for it."""
+        if name == "racked":
+            run(["rack", "set", "/r1", RUNNING, "-u", self.uri, "--yes"])
+            return RUNNING
         if name == "doomed_stream":
             run(["log", "create", "doomed", "-u", self.uri])
             return "doomed\n--confirm\ndoomed"

@@ -9,7 +9,9 @@ from pathlib import Path
 
 import pytest
 
+from bkctl.cli.options import Output
 from tests.support.command_line import CommandLine, children, gone, interrupted, kill
+from tests.support.format_check import check_format
 from tests.support.polling import eventually
 from tests.support.ports import port_below_a_taken_one
 
@@ -158,6 +160,21 @@ def test_a_directory_keeps_its_data_and_ports(bkctl: CommandLine, up: Up, tmp_pa
     assert bkctl.run("bookie", "list", "-o", "name").stdout == before
     assert bkctl.run("ledger", "read", str(ledger["ledger_id"]), "--raw").stdout == b"one\ntwo\n"
     assert interrupted(second)[0] == 0
+
+
+@pytest.mark.parametrize("form", Output)
+def test_the_commands_print_every_format(bkctl: CommandLine, form: Output) -> None:
+    def check(line: str, kind: str) -> None:
+        ended = bkctl.run("cluster", *line.split(), "-o", form.value)
+        assert (ended.returncode, bool(ended.stdout)) == (0, True), ended.stderr
+        check_format(form, ended.stdout.decode(), kind)
+
+    try:
+        check("up -d -n 1", "LocalCluster")
+        for line in ("bookie add", "bookie stop 1", "bookie start 1", "bookie kill 2"):
+            check(line, "LocalBookieList")
+    finally:
+        check("down", "LocalClusterShutdown")
 
 
 def test_detached_clusters_run_until_down(bkctl: CommandLine) -> None:

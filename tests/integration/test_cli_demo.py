@@ -6,7 +6,9 @@ from pathlib import Path
 import psutil
 import pytest
 
+from bkctl.cli.options import Output
 from tests.support.command_line import CommandLine, gone, interrupted, said
+from tests.support.format_check import check_format
 
 pytestmark = pytest.mark.long
 
@@ -41,3 +43,10 @@ def test_keep_leaves_a_cluster_for_cluster_down(bkctl: CommandLine) -> None:
     assert bkctl.run("cluster", "down", "--dir", str(directory)).returncode == 0
     assert gone(bookies)
     assert bkctl.left_behind() == []
+
+
+@pytest.mark.parametrize("form", Output)
+def test_the_acts_are_printed_in_every_format(bkctl: CommandLine, form: Output) -> None:
+    ended = bkctl.run("demo", "-o", form.value)
+    assert (ended.returncode, bool(ended.stdout)) == (0, True), ended.stderr
+    check_format(form, ended.stdout.decode(), "Demo")

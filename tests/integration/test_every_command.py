@@ -1,4 +1,4 @@
-"""Properties of every command: its JSON shape, and its handling of closed pipes, signals and bad input."""
+"""Properties of every command: its formats, and its handling of closed pipes, signals and bad input."""
 
 import contextlib
 import io
@@ -17,11 +17,13 @@ import pytest
 
 from bkctl.__main__ import main
 from bkctl.cli.exit_codes import ExitCode
+from bkctl.cli.options import Output
 from bkctl.metadata.drivers.zookeeper import ZooKeeperTree
 from tests.commands import EXAMPLES, RECORDS
-from tests.integration.every_command import HOSTILE, SHAPES_FILE, Samples, run, samples, shape_of
+from tests.integration.every_command import HOSTILE, SHAPES_FILE, Samples, run, samples
 from tests.support.command_line import CommandLine, has_begun, interrupted
 from tests.support.filter_check import all_columns_filterable
+from tests.support.format_check import check_format
 from tests.support.polling import eventually
 from tests.support.socks_proxy import SocksServer, direct_hosts
 from tests.unit.cli.declared_traits import ON_CLUSTER
@@ -49,17 +51,17 @@ def made(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Samples]:
             yield made
 
 
+@pytest.mark.parametrize("form", Output)
 @pytest.mark.parametrize("command", EXAMPLES)
-def test_json_has_its_golden_shape_and_every_format_agrees(made: Samples, command: str) -> None:
-    with all_columns_filterable():
-        code, out, err = run([*made.command_line(command), "-o", "json"])
+def test_every_format_has_the_golden_shape(made: Samples, command: str, form: Output) -> None:
+    words, golden = made.command_line(command), SHAPES[command]
+    with all_columns_filterable() if form is Output.JSON else contextlib.nullcontext():
+        code, out, err = run([*words, "-o", form.value])
     assert code in VERDICTS, err
-    document = json.loads(out)
-    shape, golden = shape_of(document), SHAPES[command]
-    assert (document["apiVersion"], shape["kind"]) == ("bkctl/v1", golden["kind"])
-    if document["items"]:
-        assert shape["keys"] == golden["keys"]
-        assert [key for key in shape["keys"] if not re.fullmatch(r"[a-z][a-z0-9_]*", key)] == []
+    keys = check_format(form, out, golden["kind"])
+    assert [key for key in keys if not re.fullmatch(r"[a-z][a-z0-9_]*", key)] == []
+    if keys and form is not Output.CSV:  # CSV has the declared columns instead
+        assert keys == golden["keys"]
 
 
 def on_a_terminal(words: list[str]) -> str:

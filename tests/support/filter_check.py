@@ -1,4 +1,4 @@
-"""Checks the filter language and the output formats against the rows that commands really print."""
+"""Checks the filter language against the rows that commands really print."""
 
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -12,9 +12,6 @@ from bkctl.cli.row_batch import RowBatch
 from bkctl.errors import BadInputError
 from bkctl.filters.conditions import parse_condition
 from bkctl.filters.values import ValueType, time_ms_of
-from tests.support.format_check import check_formats
-
-_printed = set()  # the shapes of rows that this process has checked in every format
 
 
 def check_column(column: Column, row: dict) -> None:
@@ -40,19 +37,15 @@ def check_column(column: Column, row: dict) -> None:
 
 @contextmanager
 def all_columns_filterable() -> Iterator[None]:
-    """Apply `check_column` to the first value of each type in each column that the block prints.
-
-    The first row of each shape is also printed in every format.
-    """
+    """Apply `check_column` to the first value of each type in each column that the block prints."""
     create, write = RowWriter.__init__, RowWriter.write
-    samples, shapes = {}, {}
+    samples = {}
 
     def create_and_keep(writer, kind, columns, *arguments, **options):
         create(writer, kind, columns, *arguments, **options)
         writer.checked_kind, writer.checked_columns = kind, columns
 
     def sample(writer, row):
-        shapes.setdefault((writer.checked_kind, *map(type, row.values())), (writer.checked_columns, row))
         for column in writer.checked_columns:
             key = writer.checked_kind, column.key, type(row.get(column.key))
             if column.key in row:
@@ -74,6 +67,3 @@ def all_columns_filterable() -> Iterator[None]:
         yield
     for column, row in samples.values():
         check_column(column, row)
-    for shape in shapes.keys() - _printed:
-        check_formats(shape[0], *shapes[shape])
-        _printed.add(shape)

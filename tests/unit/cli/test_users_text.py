@@ -1,7 +1,9 @@
 """Names that users choose reach a terminal escaped, and survive being pasted from a suggested command."""
 
+import asyncio
 import enum
 import io
+import json
 import logging
 import os
 import re
@@ -15,10 +17,15 @@ import yaml
 
 from bkctl.cli.options import GlobalOptions, Output
 from bkctl.cli.progress import progress
-from bkctl.cli.render import Column, colored
+from bkctl.cli.render import Column, RowWriter, colored
+from bkctl.cli.row_batch import RowBatch
+from bkctl.cli.stdin_lists import parse_list
+from bkctl.errors import BadInputError
+from bkctl.formats import bookie_id
+from bkctl.metadata.store import MetadataStore
 from bkctl.runtime import log_format
 from bkctl.runtime.advice import Command, quote, readdress
-from tests.support.format_check import check_formats, printed
+from tests.support.format_check import check_format
 from tests.unit.cli.terminal_output import terminal
 
 pytestmark = pytest.mark.slow
@@ -100,11 +107,59 @@ def test_a_progress_bar_shows_markup_as_text(monkeypatch):
     assert re.search(f"{re.escape(ESCAPED)}.*{re.escape('[/x]')}", stream.getvalue())
 
 
-def test_every_format_prints_the_value_of_an_enum():
+def printed(form, keys, rows, **options):
+    stream = io.StringIO()
+    writer = RowWriter("List", [*map(Column, keys)], GlobalOptions(output=form, **options), stream=stream)
+    writer.write(rows)
+    writer.end()
+    return stream.getvalue()
+
+
+@pytest.mark.parametrize("form", Output)
+def test_every_format_prints_the_value_of_an_enum(form):
     state = enum.StrEnum("State", ["created"]).created
-    check_formats("List", [Column("state"), Column("all")], {"state": state, "all": (state,)})
+    text = printed(form, ["state", "all"], [{"state": state, "all": (state,)}])
+    check_format(form, text, "List")
+    assert "created" in text
+
+
+@pytest.mark.parametrize("query", [None, "items[].text"])
+def test_a_name_is_one_line_and_differs_from_all_others(query):
+    plain = ["a", "a b", "a\\nb", "<a>", "a\u00a0b"]
+    escaped = [f"a{each}b" for each in "\n\r\t\0\v\f\x1c\x85\u2028\u2029"] + ["\ufeffa", '<"a\\nb">', "a\n"]
+    for rows in [{"text": each} for each in plain + escaped], RowBatch({"text": plain + escaped}):
+        lines = printed(Output.NAME, ["text"], rows, query=query).splitlines()
+        assert lines[: len(plain)] == plain
+        assert [json.loads(line[1:-1]) for line in lines[len(plain) :]] == escaped
+
+
+@pytest.mark.parametrize("query", [(), ("--query", "items[].stream")])
+@pytest.mark.parametrize("name", ["a\u2028b", "a b", "a # b", "a ", "\ufeffa"])
+def test_a_stream_of_another_client_is_not_read_back_as_others(bkctl, uri, monkeypatch, name, query):
+    async def create():
+        store = await MetadataStore.open(uri)
+        await store.tree.create(f"/logs/{name}/<default>/ledgers", parents=True)
+        await store.close()
+
+    monkeypatch.setenv("BKCTL_METADATA_URI", uri)
+    others = ["a", "a\\nb", "b"]
+    assert bkctl("log", "bind").code == bkctl("log", "create", *others).code == 0
+    asyncio.run(create())
+    lines = bkctl("log", "list", "--names", "-o", "name", *query).out.splitlines(keepends=True)
+    (line,) = set(lines) - {f"{each}\n" for each in others}
+    assert (len(lines), json.loads(line[1:-2])) == (4, name)
+    monkeypatch.setattr(sys, "stdin", io.StringIO(line))
+    refused = bkctl("log", "lag", "-")
+    assert (refused.code, "not a valid stream name" in refused.err) == (2, True)
+
+
+@pytest.mark.parametrize("name", ["a,", "a,b", "'a'", "a #b", "a b"])
+def test_an_invalid_bookie_id_is_not_read_back_as_another(name):
+    (word,) = parse_list(printed(Output.NAME, ["bookie_id"], [{"bookie_id": name}]), "stdin", str)
+    with pytest.raises(BadInputError):
+        bookie_id.parse(word)
 
 
 def test_yaml_escapes_an_undecodable_file_name():
-    text = printed(Output.YAML, "List", [Column("path")], [{"path": os.fsdecode(b"a\xff")}])
+    text = printed(Output.YAML, ["path"], [{"path": os.fsdecode(b"a\xff")}])
     assert yaml.safe_load(text)["items"] == [{"path": "a\\udcff"}]
