@@ -14,6 +14,7 @@ from bkctl.cli.commands.log import read as log_read
 from bkctl.cli.options import GlobalOptions, Output
 from bkctl.cli.render import Column, RowWriter
 from bkctl.cli.row_batch import RowBatch
+from bkctl.cli.rows.names import name_line
 from bkctl.cli.shared import payload_sinks
 from bkctl.errors import CorruptDataError
 from bkctl.formats.dlsn import Dlsn
@@ -58,8 +59,8 @@ def random_rows(chance):
 
 def plain_output(rows, form, keys):
     if form is Output.NAME:
-        names = (row.get((keys or KEYS)[0]) for row in rows)
-        return "".join("\n" if name is None else f"{name}\n" for name in names)
+        key = (keys or KEYS)[0]
+        return "".join(name_line(row.get(key), key) for row in rows)
     if form is Output.CSV:
         stream = io.StringIO()
         writer = csv.writer(stream, lineterminator="\n")
