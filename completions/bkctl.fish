@@ -562,7 +562,7 @@ complete -c bkctl -n '__bkctl_at ledger' -a import -d 'Import ledgers from an ar
 complete -c bkctl -n '__bkctl_at ledger' -a lac -d 'Show the last add confirmed (LAC) on each bookie of a ledger.'
 complete -c bkctl -n '__bkctl_at ledger' -a accept-loss -d 'Give up the lost entries or the unknown ends of ledgers.'
 complete -c bkctl -n '__bkctl_at ledger' -s h -l help -d 'Show this message and exit.'
-complete -c bkctl -n '__bkctl_at ledger list' -l state -x -a 'open in_recovery closed' -d 'Only ledgers in this state.'
+complete -c bkctl -n '__bkctl_at ledger list' -l state -x -a 'open in_recovery importing closed' -d 'Only ledgers in this state.'
 complete -c bkctl -n '__bkctl_at ledger list' -l bookie -x -k -a '(__bkctl_values bookies)' -d 'Only ledgers with entries on this bookie.'
 complete -c bkctl -n '__bkctl_at ledger list' -l meta -x -d 'Only ledgers with this custom metadata. Repeatable.'
 complete -c bkctl -n '__bkctl_at ledger list' -l older-than -x -d 'Only ledgers created longer ago: 12h, 30d.'
