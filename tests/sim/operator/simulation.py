@@ -6,7 +6,7 @@ import random
 import tempfile
 import time
 from collections.abc import Callable, Coroutine, Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from functools import lru_cache, partial
 from pathlib import Path
 from typing import Any
@@ -24,7 +24,7 @@ from bkctl.client.factory import client_settings
 from bkctl.client.reader import LedgerReader
 from bkctl.client.writer import LedgerWriter
 from bkctl.config.bookie import BookieSettings
-from bkctl.errors import BkctlError, RefusedError
+from bkctl.errors import BkctlError, PartialResultError, RefusedError
 from bkctl.formats import cookie
 from bkctl.metadata import copying, generations
 from bkctl.metadata.drivers import memory
@@ -352,7 +352,8 @@ class Simulation:
     async def _save(self, acknowledged: dict[str, int]) -> None:
         file = Path(tempfile.mkdtemp(dir=self._directory), "backup.gz")
         async with metadata_store(URI) as store:
-            await BookKeeperAdmin.from_store(store).backup_metadata(file)
+            with suppress(PartialResultError):  # an operator may have no other backup than this one
+                await BookKeeperAdmin.from_store(store).backup_metadata(file)
         self._backup = file, acknowledged
 
     def do_restore(self) -> None:
