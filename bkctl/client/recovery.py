@@ -132,9 +132,11 @@ class RecoveryRun:
         Raises:
             BkctlError: The recovery failed. The ledger may be left IN_RECOVERY, and retrying is safe.
         """
-        replicas_differ = False
+        replicas_differ, outvoted = False, set[BookieIndex]()
         for _ in range(ATTEMPTS_MAX):
-            dispute = Dispute(await self._are_immutable(metadata.value)) if replicas_differ else None
+            dispute = None
+            if replicas_differ:
+                dispute = Dispute(await self._are_immutable(metadata.value), outvoted)
             outcome, machine = await self._attempt(metadata, dispute)
             if isinstance(outcome, RecoveryAborted):
                 raise outcome.error
@@ -155,7 +157,7 @@ class RecoveryRun:
                 )
             else:
                 log.info("ledger %d: its segments changed, recovering again", self._ledger_id)
-            metadata = outcome.current
+            metadata, outvoted = outcome.current, machine.outvoted
         raise LedgerRecoveryError(f"ledger {self._ledger_id}: its segments keep changing")
 
     async def _are_immutable(self, metadata: LedgerMetadata) -> bool:

@@ -23,12 +23,12 @@ class LastEntries:
 
     Attributes:
         awaited: The comparisons whose entry has not arrived yet.
-        differ: Whether two bookies have different versions of an entry.
+        conflict: If bookies have different versions of an entry, the holders of each version.
     """
 
     def __init__(self, schedule: RoundRobinSchedule, first_entry_id: EntryId, digest_bytes: int) -> None:
         self.awaited: set[Comparison] = set()
-        self.differ = False
+        self.conflict: list[set[BookieIndex]] = []
         self._schedule = schedule
         self._first_entry_id = first_entry_id
         self._digest_bytes = digest_bytes
@@ -80,9 +80,14 @@ class LastEntries:
                 self._agreeing[index].add(other)
                 self._agreeing[other].add(index)
             else:
-                self.differ = True
+                self.conflict = [{index}, {other}]
         samples[index] = body
 
     def is_trusted(self, index: BookieIndex) -> bool:
         """Return whether a bookie's entries need no confirmation, because no ack quorum can have others."""
         return len(self._agreeing.get(index, set()) | self._empty | {index}) >= self._schedule.entry_coverage
+
+    def outvoted(self) -> set[BookieIndex]:
+        """Return the bookies of the `conflict` that contradict a trusted one, and are not trusted."""
+        losers = [holders for holders in self.conflict if not any(map(self.is_trusted, holders))]
+        return set().union(*losers) if len(losers) < len(self.conflict) else set()

@@ -104,7 +104,7 @@ class LedgerRecovery:
     The driver calls a method for each event, and executes the returned actions. `window_entries` limits the
     read-ahead. So does `window_bytes`, which the driver adapts to the network. `lac_by_bookie` and
     `entries_rewritten` serve only for reporting. If `replicas_differ` is set, the next attempt needs a
-    `dispute`.
+    `dispute` that begins with `outvoted`.
     """
 
     def __init__(
@@ -123,6 +123,7 @@ class LedgerRecovery:
         self.entries_rewritten = 0
         self.window_bytes = REWRITE_BYTES_MAX
         self.replicas_differ = False
+        self.outvoted: set[BookieIndex] = set()
         self._dispute = dispute
         self._digester = digester
         self._fence_only = fence_only
@@ -188,7 +189,7 @@ class LedgerRecovery:
             body = None if isinstance(response, BookKeeperError) else response
             rewritten = range(self._frozen_lac + 1, self._frozen_lac + 1 + self.entries_rewritten)
             comparisons = self._compared.record_last(index, body, rewritten)
-            if self._compared.differ:
+            if self._compared.conflict:
                 return self._restart_with_dispute()
             if body is not None:
                 self._last_entries[index] = last = _extent_of(body)
@@ -243,6 +244,8 @@ class LedgerRecovery:
 
     def _restart_with_dispute(self) -> list[Action]:
         self.replicas_differ = True
+        # The rewrites so far may have replaced the entries at which the next attempt would outvote them.
+        self.outvoted = self._compared.outvoted()
         return self._finish(RecoveryOutdated(self._metadata))
 
     # -- reading ---------------------------------------------------------------------------------
@@ -327,7 +330,9 @@ class LedgerRecovery:
                 response = copy(error)  # a copy avoids a reference cycle through this frame
         self._compared.compare(index, entry_id, response if isinstance(response, bytes) else None)
         actions = [] if read is None else self._record(index, entry_id, read, response)
-        if self._dispute is None and (self._compared.differ or (read is not None and len(read.versions) > 1)):
+        if read is not None and len(read.versions) > 1:
+            self._compared.conflict = [holders for _, holders in read.versions]
+        if self._dispute is None and self._compared.conflict:
             return self._restart_with_dispute()
         return actions + self._take_entries()
 
