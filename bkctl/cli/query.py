@@ -142,7 +142,7 @@ def _check_calls(tree: Any) -> None:
 
 
 def _check_exclusions(tree: Any, items: list[dict[str, Any]] | None) -> None:
-    """Raise ValueError for a `!=` on the items that holds for all of them only because of a mistake."""
+    """Raise ValueError for a comparison that has one result for all items only because of a mistake."""
     conditions = (
         node["children"][2]
         for node in _nodes(tree)
@@ -153,17 +153,22 @@ def _check_exclusions(tree: Any, items: list[dict[str, Any]] | None) -> None:
         node = waiting.pop()
         if node["type"] in ("and_expression", "or_expression", "not_expression"):
             waiting += node["children"]
-        elif node["type"] == "comparator" and node["value"] == "ne":
-            _check_operands(node["children"], items or [])
+        elif node["type"] == "comparator" and node["value"] in ("eq", "ne"):
+            _check_operands(node["children"], items or [], excludes=node["value"] == "ne")
 
 
-def _check_operands(operands: list[dict[str, Any]], items: list[dict[str, Any]]) -> None:
-    has_text = any(each["type"] == "literal" and isinstance(each["value"], str) for each in operands)
+def _check_operands(operands: list[dict[str, Any]], items: list[dict[str, Any]], *, excludes: bool) -> None:
+    texts = [
+        each["value"] for each in operands if each["type"] == "literal" and isinstance(each["value"], str)
+    ]
     for name in (each["value"] for each in operands if each["type"] == "field"):
-        if not any(name in item for item in items):
+        if excludes and not any(name in item for item in items):
             raise ValueError(f"no item has the field {name}, and a text needs single quotes")
-        if has_text and any(isinstance(item.get(name), int | float) for item in items):
+        values = [item.get(name) for item in items]
+        if texts and any(isinstance(value, int | float) for value in values):
             raise ValueError(f"{name} is no text, so its value needs backticks")
+        if name == "state" and texts and texts[0] not in values and texts[0].upper() in values:
+            raise ValueError(f"a query does not ignore case, so write '{texts[0].upper()}' in single quotes")
 
 
 def _invalid(error: Exception) -> BadInputError:

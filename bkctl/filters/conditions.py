@@ -34,7 +34,8 @@ _ORDERS: dict[str, Callable[[Any, Any], bool]] = {
     ">=": operator.ge,
 }
 _DECORATION = re.compile(r"[^\w%./:+-]")  # spaces, thousands separators, bars and symbols
-_SYNTAX = re.compile(r"""^["']|[,*]|\w ?(?:!=|[<>~])|\s[\w-]++=""")  # quotes, lists, patterns, conditions
+# Quotes, lists, patterns and conditions
+_SYNTAX = re.compile(r"""^["']|[,;|*?]|\w ?(?:!=|[<>~])|\s[\w-]++=""")
 _DLSN = re.compile(r"\d++,\d++,\d++")
 _MISSING = ("", "-")
 _AMOUNTS = (ValueType.NUMBER, ValueType.SIZE)
@@ -184,9 +185,12 @@ class _Condition[R]:
 
     def _text_test(self, order: Callable[[Any, Any], bool] | None, value_type: ValueType) -> _ValueTest:
         if order is None:
-            is_whole_list = value_type is ValueType.LIST and self._symbol == "="
-            is_one_value = self._is_literal or is_whole_list or _DLSN.fullmatch(self._typed)
-            if not is_one_value and _SYNTAX.search(self._typed):
+            if value_type is ValueType.LIST and not self._is_literal:
+                raise BadInputError(
+                    f"{self._field.names[0]} is a list; use ~ to search it, or {self._symbol}= to compare"
+                    " all of it"
+                )
+            if not (self._is_literal or _DLSN.fullmatch(self._typed)) and _SYNTAX.search(self._typed):
                 raise BadInputError(
                     "a value is one text, without lists, quotes or wildcards; give each condition its own"
                     f" --filter, or use {self._symbol}= for exactly this text"

@@ -229,7 +229,9 @@ def _fields(now_ms: int) -> list[Field[LedgerRow]]:
         ),
         number(lambda row: row.segment_count, "segments", "seg"),
         text(lambda row: row.owner or None, "owner"),
-        text(lambda row: " ".join(row.bookies), "bookies", "last ensemble"),
+        Field(
+            ("bookies", "last ensemble"), lambda row: " ".join(row.bookies), ValueType.LIST, ignore_case=True
+        ),
         Field(
             ("quorums", "E/Qw/Qa"),
             lambda row: f"{row.ensemble_size}/{row.write_quorum_size}/{row.ack_quorum_size}",

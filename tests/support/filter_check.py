@@ -20,7 +20,7 @@ def check_column(column: Column, row: dict) -> None:
     if value is not None and column.value_type is ValueType.TIME and time_ms_of(value) is None:
         return  # a corrupt time, such as one in the year 146140482, is shown as it is and cannot be typed
     for name, cell in (column.key, column.cell(row)), (column.title, column.plain_cell(row)):
-        symbol = "==" if isinstance(value, str) else "="  # a text may look like a list or a pattern
+        symbol = "=" if isinstance(value, int | float | None) else "=="  # `=` rejects lists and patterns
         assert parse_condition(f"{name}{symbol}{cell}", fields, 0)(row), f"{cell} does not select {value!r}"
         assert not parse_condition(f"{name}!=={cell}", fields, 0)(row)
     if value is None:

@@ -14,8 +14,12 @@ def ids(condition, document=DOCUMENT):
 
 
 @pytest.mark.parametrize(
-    "condition", ['state!="CLOSED"', "stat!='CLOSED'", "ledger_id!='0'", "owner=='b' || state!=CLOSED"]
-)
+    "condition",
+    [
+        'state!="CLOSED"', "stat!='CLOSED'", "ledger_id!='0'", "owner=='b' || state!=CLOSED",
+        "state!='closed'", "!(ledger_id=='0')",
+    ],
+)  # fmt: skip
 def test_a_mistaken_exclusion_is_rejected(condition):
     with pytest.raises(BadInputError, match=r"single quotes|backticks"):
         ids(condition)

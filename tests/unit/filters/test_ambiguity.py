@@ -35,11 +35,18 @@ def selected(condition, value_type):
 @pytest.mark.parametrize("value_type", [ValueType.TEXT, None])
 @pytest.mark.parametrize("symbol", ["=", "!="])
 @pytest.mark.parametrize(
-    "text", ["a,b", "a, b", "a,1", "1.2.3.4:5,1.2.3.6:5", '"a"', "a*", "a age>30d", "a and state=open"]
+    "text", ["a,b", "a, b", "a,1", "1.2.3.4:5,1.2.3.6:5", "a|b", "a;b", '"a"', "a*", "a?", "a and state=open"]
 )
 def test_a_text_that_looks_like_syntax_is_rejected(symbol, text, value_type):
     with pytest.raises(BadInputError, match=f"use {symbol}= for exactly this text"):
         selected(f"owner{symbol}{text}", value_type)
+
+
+@pytest.mark.parametrize("value_type", [ValueType.LIST, None])
+@pytest.mark.parametrize("symbol", ["=", "!="])
+def test_a_list_is_not_compared_with_one_of_its_items(symbol, value_type):
+    with pytest.raises(BadInputError, match="use ~ to search it"):
+        parse_condition(f"bookies{symbol}a", [Field(("bookies",), list, value_type)], 0)("ab")
 
 
 @pytest.mark.parametrize("condition", ["owner<>a", "owner=~a"])
