@@ -53,8 +53,10 @@ def without_live_fields(row: dict[str, Any]) -> dict[str, Any]:
 
 
 def shown_metadata(uri: str, ledger_id: int) -> dict[str, Any]:
-    """Return what `ledger show` reports from the ledger's metadata."""
-    [row] = rows("ledger", "show", str(ledger_id), "-u", uri)
+    """Return what `ledger show` reports from the ledger's metadata, even if its bookies do not exist."""
+    done = bkctl("ledger", "show", str(ledger_id), "-u", uri, "-o", "json")
+    assert done.returncode == 0 or b"too few bookies reported the LAC" in done.stderr, done.stderr.decode()
+    [row] = json.loads(done.stdout)["items"]
     return without_live_fields(row)
 
 
