@@ -114,5 +114,7 @@ def _write_snapshot(out: MetricsText, snapshot: Snapshot) -> None:
         out.gauge("bkctl_health_ledgers_complete", int(counts.complete))
     if counts is not None and counts.complete:
         by_state = {"open": counts.open, "in_recovery": counts.in_recovery, "closed": counts.closed}
-        for state, count in (by_state | {"damaged": counts.damaged}).items():
+        for state, count in (
+            by_state | {"importing": len(counts.importing), "damaged": counts.damaged}
+        ).items():
             out.gauge("bkctl_health_ledgers", count, {"state": state})

@@ -15,6 +15,7 @@ from bkctl.cli.render import Column, Row, emit, print_line
 from bkctl.cli.rows.options import has_row_options
 from bkctl.cli.shared.symbols import status_symbol
 from bkctl.filters.quantities import parse_duration_s
+from bkctl.formats.ledger_metadata import state_name
 from bkctl.runtime.connection_errors import not_responding
 from bkctl.runtime.text import count_of, one_line
 from bkctl.types import LedgerId
@@ -127,7 +128,7 @@ def _row(facts: "LedgerFacts", found: "Diagnosis") -> Row:
     return {
         "ledger_id": facts.ledger_id,
         "verdict": found.verdict.value,
-        "state": None if survey is None else survey.metadata.state.name,
+        "state": None if survey is None else state_name(survey.metadata),
         "summary": found.summary,
         "next_command": found.next_command,
         "loss_command": found.loss_command,
@@ -207,7 +208,7 @@ def _ledger_lines(survey: "ReplicaSurvey", *, only_metadata: bool) -> Iterator[s
     end = "last entry" if metadata.closed else "last add confirmed"
     last = "unknown" if only_metadata and not metadata.closed else survey.last_entry_id
     yield (
-        f"ledger {survey.ledger_id}: {metadata.state.name}, {end} {last}, E/Qw/Qa {sizes},"
+        f"ledger {survey.ledger_id}: {state_name(metadata)}, {end} {last}, E/Qw/Qa {sizes},"
         f" {count_of(len(metadata.segments), 'segment')}"
     )
     for bookie in _bookies(survey):
