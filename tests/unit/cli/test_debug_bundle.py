@@ -145,8 +145,9 @@ def test_a_bookie_without_http_has_metrics_too(
 @pytest.mark.slow
 def test_a_wrapped_value_and_an_inline_comment_are_hidden(bkctl: Bkctl, tmp_path: Path) -> None:
     conf, file = tmp_path / "bookie.conf", tmp_path / "bundle.tar.gz"
-    conf.write_text("pluginKey=first\nWrappedTr0ub4dor==\nbookieId=b1 # was InlineTr0ub4dor\n")
-    bkctl("debug", "bundle", "-c", str(conf), "--to", str(file))
+    conf.write_text("pluginKey=first\nWrappedTr0ub4dor==\nbookieId=b1 # was InlineTr0ub4dor\n#a=\\\nSEC1\n")
+    assert bkctl("debug", "bundle", "-c", str(conf), "--to", str(file)).code == 9  # it has no cluster
     with tarfile.open(file) as archive:
         texts = [archive.extractfile(each).read() for each in archive if each.isfile()]
     assert (b"pluginKey" in b"".join(texts), b"Tr0ub4dor" in b"".join(texts)) == (True, False)
+    assert b"SEC1=" not in b"".join(texts)

@@ -25,6 +25,7 @@ from bkctl.cli.confirm import note
 from bkctl.cli.context import metadata_uri
 from bkctl.cli.description import emit_sentences
 from bkctl.cli.event_loop import run
+from bkctl.cli.exit_codes import ExitCode
 from bkctl.cli.options import INHERITED, global_options
 from bkctl.cli.progress import progress
 from bkctl.cli.render import Column, Row
@@ -138,6 +139,8 @@ def bundle(
     names hosts, directories and ledgers.
 
     The command does not change the cluster. `bundle.json` lists the data that could not be collected.
+
+    Exit code 9: the archive was written without the cluster's state.
     """
     moment = time.gmtime()
     name = time.strftime("bkctl-debug-%Y%m%dT%H%M%SZ", moment)
@@ -173,6 +176,8 @@ def bundle(
     row["missing"] = list(made.missing)
     emit_sentences("DebugBundle", [row], _COLUMNS, _sentence)
     note("the archive names hosts, directories and ledgers; review it before you share it")
+    if not uri:
+        raise typer.Exit(ExitCode.PARTIAL)
 
 
 def _configuration(conf: Path | None) -> "ConfigValues | None":
@@ -248,7 +253,8 @@ def _without_secrets(configuration: str) -> str:
     for key, value, number in properties.parse(configuration):
         is_hidden = value and (is_secret(key) or not _is_known(key))
         lines += [""] * (number - 1 - len(lines))
-        lines.append(user_text.one_line(f"{key}={REDACTED if is_hidden else value}"))
+        name = key if value or _is_known(key) else REDACTED  # it may be the rest of a wrapped secret
+        lines.append(user_text.one_line(f"{name}={REDACTED if is_hidden else value}"))
     return "".join(f"{line}\n" for line in lines)
 
 
