@@ -32,7 +32,7 @@ FEATURES = {
         "test_metrics": "Names and labels of metrics",
         "test_mixed_ensembles": "Ensembles with both kinds of bookie",
         "test_mixed_failures": "Ensemble changes from one kind of bookie to the other",
-        "test_mixed_recovery": "Recovery during the other client's pipelined adds",
+        "test_mixed_recovery": "Recovery during the other client's pipelined adds, or beside a second writer",
         "test_reused_address": "Recovery while a bookie's address leads to another bookie",
         "test_placement": "Placement policies accept and reject the same ensembles",
         "test_removals": "Recovery and decommissioning of the other kind of bookie",
