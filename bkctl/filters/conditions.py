@@ -5,8 +5,8 @@ therefore never selects all rows or none, which matters because the result may b
 
 | Operator | Holds if the row's value |
 |---|---|
-| `=`, `!=` | equals the given one or is displayed like it; an empty value or `-` stands for a missing one |
-| `==`, `!==` | does so, even if the given text looks like syntax, such as a list or a pattern |
+| `=`, `!=` | equals the given one, is displayed like it, or is a list with it; `-` or nothing is missing |
+| `==`, `!==` | as a whole is the given text, even if that looks like syntax, such as a list or a pattern |
 | `<`, `<=`, `>`, `>=` | is ordered so; a missing value never is |
 | `~` | contains the given text, as stored or as displayed |
 
@@ -15,7 +15,7 @@ A time names a period, such as a whole day. A row's time is before it (`<`), in 
 
 import operator
 import re
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
@@ -138,9 +138,19 @@ class _Condition[R]:
         value_type = self._field.type or ValueType.of(value)
         if self._test_for(value_type)(value):
             return True
+        if value_type is ValueType.LIST and not self._is_literal:
+            return self._text in self._items(value)
         if value_type in (ValueType.TEXT, ValueType.LIST):
             return self._text in map(str.strip, self._texts(row, value))
         return _undecorated(self._text) in map(_undecorated, self._field.displays(row))
+
+    def _items(self, value: Any) -> list[str]:
+        items = value.split() if isinstance(value, str) else value
+        if isinstance(value, Mapping):
+            items = [f"{key}={item}" for key, item in value.items()]
+        if any(isinstance(item, Mapping | list | tuple) for item in items):
+            raise self._error(f"the items of {self._field.names[0]} have several parts; use ~ to search them")
+        return [str(item).lower() if self._field.ignore_case else str(item) for item in items]
 
     def _texts(self, row: R, value: Any) -> list[str]:
         texts = [*self._field.displays(row)]
@@ -177,19 +187,14 @@ class _Condition[R]:
                 flag = parse_flag(self._typed)
                 return lambda value: value is flag
             case ValueType.TEXT | ValueType.LIST:
-                return self._text_test(order, value_type)
+                return self._text_test(order)
             case ValueType.TIME:
                 return _time_test(order, *parse_period(self._typed, self._now_ms))
         amount, compare = parse_amount(self._typed, value_type), order or operator.eq
         return lambda value: isinstance(value, int | float) and compare(value, amount)
 
-    def _text_test(self, order: Callable[[Any, Any], bool] | None, value_type: ValueType) -> _ValueTest:
+    def _text_test(self, order: Callable[[Any, Any], bool] | None) -> _ValueTest:
         if order is None:
-            if value_type is ValueType.LIST and not self._is_literal:
-                raise BadInputError(
-                    f"{self._field.names[0]} is a list; use ~ to search it, or {self._symbol}= to compare"
-                    " all of it"
-                )
             if not (self._is_literal or _DLSN.fullmatch(self._typed)) and _SYNTAX.search(self._typed):
                 raise BadInputError(
                     "a value is one text, without lists, quotes or wildcards; give each condition its own"

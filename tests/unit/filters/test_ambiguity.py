@@ -43,10 +43,13 @@ def test_a_text_that_looks_like_syntax_is_rejected(symbol, text, value_type):
 
 
 @pytest.mark.parametrize("value_type", [ValueType.LIST, None])
-@pytest.mark.parametrize("symbol", ["=", "!="])
-def test_a_list_is_not_compared_with_one_of_its_items(symbol, value_type):
-    with pytest.raises(BadInputError, match="use ~ to search it"):
-        parse_condition(f"bookies{symbol}a", [Field(("bookies",), list, value_type)], 0)("ab")
+@pytest.mark.parametrize("value", [["b", "env=prod"], {"a": "b", "env": "prod"}])
+def test_a_list_is_compared_by_its_items(value, value_type):
+    fields = [Field(("meta",), lambda row: row, value_type)]
+    conditions = "meta=env=prod", "meta!=env=prod", "meta=env", "meta!=env"
+    assert [parse_condition(each, fields, 0)(value) for each in conditions] == [True, False, False, True]
+    with pytest.raises(BadInputError, match="use ~ to search them"):
+        parse_condition("meta!=b1", fields, 0)([{"ensemble": ["b1"]}])
 
 
 @pytest.mark.parametrize("condition", ["owner<>a", "owner=~a"])
