@@ -184,3 +184,23 @@ class Address:
 
     def __str__(self) -> str:
         return f"{self.host}:{self.port}"
+
+
+IMPORTING_KEY = "bkctl.importing"
+"""The custom metadata of an unfinished import, whose last step replaces the writer's ctime."""
+
+IMPORTING = "IMPORTING"
+STATE_NAMES = ("OPEN", "IN_RECOVERY", IMPORTING, "CLOSED")
+"""The results of `state_name`."""
+
+_STORED_NAMES = {state: state.name for state in MetadataState}  # faster than the enum's property
+
+
+def is_unfinished_import(metadata: LedgerMetadata) -> bool:
+    """Return whether the ledger is being imported, so that its bookies need not have its entries yet."""
+    return IMPORTING_KEY in metadata.custom_metadata
+
+
+def state_name(metadata: LedgerMetadata) -> str:
+    """Return the state that listings show. An unfinished import is stored as closed, but may lack entries."""
+    return IMPORTING if IMPORTING_KEY in metadata.custom_metadata else _STORED_NAMES[metadata.state]

@@ -9,7 +9,7 @@ import jmespath
 from jmespath.functions import Functions, signature
 
 from bkctl.cli.options import GlobalOptions, Output
-from bkctl.cli.rows.names import LISTED, name_line
+from bkctl.cli.rows.columns import LISTED, name_line
 from bkctl.errors import BadInputError
 from bkctl.runtime.text import one_line
 

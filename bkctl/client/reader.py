@@ -41,7 +41,6 @@ from bkctl.errors import (
 )
 from bkctl.formats.entry import Digester, read_header
 from bkctl.formats.entry_set import EntrySet
-from bkctl.formats.ledger_metadata import IMPORTING_KEY
 from bkctl.formats.loss_record import KEY as LOSS_RECORD_KEY
 from bkctl.formats.loss_record import LossRecord
 from bkctl.metadata.ledgers import LedgerManager
@@ -55,6 +54,7 @@ from bkctl.runtime.backoff import Backoff
 from bkctl.runtime.ending import twin, when_dropped
 from bkctl.runtime.tasks import ConcurrentMap
 from bkctl.types import (
+    IMPORTING_KEY,
     INVALID_ENTRY_ID,
     BookieId,
     BookieIndex,

@@ -22,13 +22,12 @@ from bkctl.errors import (
     LedgerFencedError,
     NotEnoughBookiesError,
 )
-from bkctl.formats.ledger_metadata import IMPORTING_KEY
 from bkctl.metadata.deletion_pause import are_deletions_paused
 from bkctl.metadata.store import MetadataStore
 from bkctl.quorum.schedule import RoundRobinSchedule
 from bkctl.runtime import running_time
 from bkctl.runtime.advice import Command
-from bkctl.types import BookieId, LedgerId
+from bkctl.types import IMPORTING_KEY, BookieId, LedgerId
 from bkctl.wire.events import IdState
 
 _FIRST_RESPONSE_S = 2.0  # an unresponsive bookie must not delay an unused id for a whole read timeout

@@ -19,8 +19,7 @@ from dataclasses import dataclass
 from struct import Struct
 
 from bkctl.errors import CorruptDataError
-from bkctl.formats.ledger_metadata import is_unfinished_import
-from bkctl.types import LedgerMetadata
+from bkctl.types import LedgerMetadata, is_unfinished_import
 
 MIXED = b"mixed"
 """In place of an identity: the stored entries belong to several ledgers with the same id."""

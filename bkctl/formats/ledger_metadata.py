@@ -32,13 +32,6 @@ from bkctl.types import (
 
 MAX_METADATA_BYTES = message.MAX_MESSAGE_BYTES
 
-IMPORTING_KEY = "bkctl.importing"
-"""The custom metadata of an unfinished import, whose last step replaces the writer's ctime."""
-
-IMPORTING = "IMPORTING"
-STATE_NAMES = ("OPEN", "IN_RECOVERY", IMPORTING, "CLOSED")
-"""The results of `state_name`."""
-
 _HEADER = b"BookieMetadataFormatVersion\t"
 _HEADER_LINE = re.compile(_HEADER + rb"([0-9]{1,9})\n")
 _V1_IN_RECOVERY = -102  # stored instead of the last entry id; do not change
@@ -47,7 +40,6 @@ _V1_NUMBER = re.compile(r"-?[0-9]{1,19}")
 _INT64_END = 1 << 63
 
 _STATES = {state.name: int(state) for state in MetadataState}
-_STORED_NAMES = {state: state.name for state in MetadataState}  # faster than the enum's property
 _DIGEST_TYPES = {"CRC32": 1, "HMAC": 2, "CRC32C": 3, "DUMMY": 4}  # HMAC is what the API calls MAC
 
 _SEGMENT = Schema(
@@ -251,16 +243,6 @@ _FORMATS: dict[int, tuple[Callable[[LedgerMetadata], bytes], Callable[[bytes], L
     2: (_encode_v2, _decode_v2),
     3: (_encode_v3, _decode_v3),
 }
-
-
-def is_unfinished_import(metadata: LedgerMetadata) -> bool:
-    """Return whether the ledger is being imported, so that its bookies need not have its entries yet."""
-    return IMPORTING_KEY in metadata.custom_metadata
-
-
-def state_name(metadata: LedgerMetadata) -> str:
-    """Return the state that listings show. An unfinished import is stored as closed, but may lack entries."""
-    return IMPORTING if IMPORTING_KEY in metadata.custom_metadata else _STORED_NAMES[metadata.state]
 
 
 def is_same_ledger(one: LedgerMetadata, other: LedgerMetadata) -> bool:

@@ -10,7 +10,6 @@ from dataclasses import dataclass, field
 from itertools import combinations, islice
 from math import comb
 
-from bkctl.formats.ledger_metadata import IMPORTING_KEY
 from bkctl.formats.loss_record import LossRecord
 from bkctl.formats.recovery_adds import RecoveryAdds
 from bkctl.inspection.facts import BookieStatus, LacResponse, LedgerFacts, Replica, ReplicaSurvey
@@ -20,7 +19,7 @@ from bkctl.replicas.lost_entries import bookies_holding, entries_placed_on
 from bkctl.runtime.advice import Command
 from bkctl.runtime.connection_errors import describe_unresponsive, names
 from bkctl.runtime.text import count_of, format_range
-from bkctl.types import BookieId, BookieIndex, EntryId, MetadataState
+from bkctl.types import IMPORTING_KEY, BookieId, BookieIndex, EntryId, MetadataState
 
 _RANGES_WALKED_MAX = 200_000
 _COMBINED_BOOKIES_MAX = 12  # every combination is tried for up to this many bookies

@@ -11,11 +11,10 @@ from bkctl.filters.conditions import Field
 from bkctl.filters.order import sort_rows
 from bkctl.filters.search import conditions_on, parse_filter, split_inverse, split_terms
 from bkctl.filters.values import ValueType
-from bkctl.formats.ledger_metadata import STATE_NAMES
 from bkctl.monitoring.snapshot import LedgerPage, LedgerQuery, LedgerRow
 from bkctl.runtime import timestamps
 from bkctl.runtime.text import format_short_bytes, format_span
-from bkctl.types import LedgerId
+from bkctl.types import STATE_NAMES, LedgerId
 
 WINDOW_MAX = 10_000  # limit on a query's offset plus its row count
 

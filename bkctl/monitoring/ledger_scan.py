@@ -14,7 +14,6 @@ from operator import attrgetter
 from typing import TYPE_CHECKING, Any, cast
 
 from bkctl.errors import MetadataSerializationError, MetadataStoreError
-from bkctl.formats.ledger_metadata import IMPORTING, STATE_NAMES, is_unfinished_import, state_name
 from bkctl.metadata.scan import report_progress
 from bkctl.monitoring.cache import while_store_responds
 from bkctl.monitoring.ledger_filter import LedgerPages, named_ledger
@@ -39,7 +38,15 @@ from bkctl.placement.hosts import NO_HOSTS
 from bkctl.pulsar.owners import describe_owner
 from bkctl.runtime import connection_errors
 from bkctl.runtime.tasks import cancel, together, wait_for
-from bkctl.types import BookieId, LedgerId, LedgerMetadata
+from bkctl.types import (
+    IMPORTING,
+    STATE_NAMES,
+    BookieId,
+    LedgerId,
+    LedgerMetadata,
+    is_unfinished_import,
+    state_name,
+)
 
 if TYPE_CHECKING:
     from bkctl.metadata.ledgers import LedgerResult

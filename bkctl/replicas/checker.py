@@ -32,7 +32,6 @@ from bkctl.errors import (
 from bkctl.formats.availability import Availability
 from bkctl.formats.entry_set import EntrySet
 from bkctl.formats.ledger_identity import identity_of
-from bkctl.formats.ledger_metadata import is_unfinished_import
 from bkctl.formats.loss_record import LossRecord
 from bkctl.quorum.gaps import Gap, GapFinder, Stripe, entries_beyond, gaps_of
 from bkctl.quorum.lac import NEGATIVE
@@ -41,7 +40,15 @@ from bkctl.replicas.reader import ReplicaReader
 from bkctl.replicas.sampling import ReplicaSampler
 from bkctl.runtime import running_time
 from bkctl.runtime.tasks import supervised
-from bkctl.types import INVALID_ENTRY_ID, BookieId, BookieIndex, EntryId, LedgerId, LedgerMetadata
+from bkctl.types import (
+    INVALID_ENTRY_ID,
+    BookieId,
+    BookieIndex,
+    EntryId,
+    LedgerId,
+    LedgerMetadata,
+    is_unfinished_import,
+)
 
 LIST_TIMEOUT_MS = 600_000  # the upper limit, for the longest ledgers
 GAPS_KEPT_MAX = 100_000  # in the report of one stripe

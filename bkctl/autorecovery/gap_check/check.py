@@ -31,14 +31,13 @@ from bkctl.autorecovery.gap_check.backlog import Backlog, may_have_gaps
 from bkctl.autorecovery.session_guard import SessionGuard
 from bkctl.errors import BkctlError, MetadataStoreError, NotEnoughBookiesError
 from bkctl.formats.entry import read_header
-from bkctl.formats.ledger_metadata import is_unfinished_import
 from bkctl.metadata.gap_check import GapCheckNodes
 from bkctl.metadata.retry import is_temporary
 from bkctl.metadata.watcher import watching
 from bkctl.quorum.lac import NEGATIVE
 from bkctl.replicas.fragments import LedgerFragment
 from bkctl.runtime.timestamps import now_ms
-from bkctl.types import BookieId, LedgerId, LedgerMetadata
+from bkctl.types import BookieId, LedgerId, LedgerMetadata, is_unfinished_import
 
 _SETTLE_S = 5.0  # for which a ledger must be closed or idle
 _PAUSE_S = 5.0  # between rounds, unless new ledgers are waiting

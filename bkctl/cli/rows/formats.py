@@ -10,8 +10,7 @@ from typing import Any, ClassVar, TextIO
 
 from bkctl.cli.options import GlobalOptions, Output
 from bkctl.cli.row_batch import RowBatch
-from bkctl.cli.rows.columns import Column, Row, in_script_order, named_columns
-from bkctl.cli.rows.names import name_line
+from bkctl.cli.rows.columns import Column, Row, in_script_order, name_line, named_columns
 from bkctl.runtime.text import escape_lines
 
 API_VERSION = "bkctl/v1"

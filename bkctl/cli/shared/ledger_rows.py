@@ -11,12 +11,11 @@ from bkctl.cli.operation_events import show_notice
 from bkctl.cli.render import Column, Row
 from bkctl.filters.conditions import UNKNOWN, Field
 from bkctl.filters.values import ValueType
-from bkctl.formats.ledger_metadata import IMPORTING, STATE_NAMES, state_name
 from bkctl.operations.ledgers.scan import SkipReport
 from bkctl.pulsar.owners import Owner, describe_owner, owner_of
 from bkctl.runtime.text import format_bytes
 from bkctl.runtime.timestamps import iso_time
-from bkctl.types import LedgerId, LedgerMetadata
+from bkctl.types import IMPORTING, STATE_NAMES, LedgerId, LedgerMetadata, state_name
 
 if TYPE_CHECKING:
     from bkctl.streams.owners import StreamOwner

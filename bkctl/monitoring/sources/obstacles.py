@@ -5,11 +5,10 @@ from collections.abc import Collection, Iterator
 from typing import NamedTuple
 
 from bkctl.formats.entry_set import EntrySet
-from bkctl.formats.ledger_metadata import is_unfinished_import
 from bkctl.formats.loss_record import LossRecord
 from bkctl.placement.hosts import NO_HOSTS, Hosts
 from bkctl.quorum.schedule import RoundRobinSchedule
-from bkctl.types import BookieId, BookieIndex, EntryId, LedgerMetadata, Segment
+from bkctl.types import BookieId, BookieIndex, EntryId, LedgerMetadata, Segment, is_unfinished_import
 
 UNFINISHED_IMPORT = "its import has not finished"
 

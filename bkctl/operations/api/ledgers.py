@@ -13,17 +13,19 @@ from bkctl.client.arguments import (
     one_of,
 )
 from bkctl.client.replication import ARGUMENT_NAMES, RequestedReplication
-from bkctl.errors import PartialResultError
+from bkctl.errors import BkctlError, PartialResultError
+from bkctl.formats.service_info import IDENTITY_PROPERTY
 from bkctl.metadata.deletion_pause import set_deletions_paused
 from bkctl.operations.api.base import AdminBase, changing, ledger_id_list, undoable
 from bkctl.operations.api.declaration import unless_raised
-from bkctl.operations.bookies.common import bookies_ignoring_pause, warn_if_unknown
+from bkctl.operations.bookies.common import warn_if_unknown
 from bkctl.operations.files import FilePath
 from bkctl.operations.progress import ProgressCallback
 from bkctl.runtime.text import count_of
-from bkctl.types import MetadataState
+from bkctl.types import BookieId, MetadataState
 
 if TYPE_CHECKING:
+    from bkctl.metadata.store import MetadataStore
     from bkctl.operations.ledgers.delete import LedgerDeletionPlan, LedgerDeletionResult
     from bkctl.operations.ledgers.export import LedgerExportResult
     from bkctl.operations.ledgers.import_ import LedgerImportResult
@@ -184,7 +186,7 @@ class LedgerOperations(AdminBase):
             PartialResultError: The pause is stored, but Apache bookies are registered, which ignore it.
         """
         changed = await set_deletions_paused(self._store.tree, self._store.root, True)
-        if ignoring := ", ".join(await bookies_ignoring_pause(self._store)):
+        if ignoring := ", ".join(await _bookies_ignoring_pause(self._store)):
             raise PartialResultError(
                 f"Apache bookies ignore the pause, so stop them to keep the ledgers: {ignoring}", changed
             )
@@ -298,3 +300,13 @@ class LedgerOperations(AdminBase):
         RequestedReplication(*sizes, names=ARGUMENT_NAMES)  # checks that they agree
         await self._require_bookies()
         return await import_ledgers(self._client, source, sizes, progress, new_ids=new_ids)
+
+
+async def _bookies_ignoring_pause(store: "MetadataStore") -> list[BookieId]:
+    """Return the registered bookies that are not known to be bkctl's, which alone pause their deletions."""
+    infos = await store.registration.service_infos(sorted((await store.registration.sets()).registered))
+    return [
+        bookie_id
+        for bookie_id, info in infos.items()
+        if isinstance(info, BkctlError) or IDENTITY_PROPERTY not in info.properties
+    ]

@@ -4,8 +4,7 @@ import time
 from collections.abc import Awaitable, Callable, Iterable
 from typing import TYPE_CHECKING
 
-from bkctl.errors import BkctlError, NotFoundError
-from bkctl.formats.service_info import IDENTITY_PROPERTY
+from bkctl.errors import NotFoundError
 from bkctl.operations.progress import Progress, ProgressCallback, notify, warn
 from bkctl.runtime.advice import Command
 from bkctl.types import BookieId
@@ -93,13 +92,3 @@ async def measure_ms(work: Callable[[], Awaitable[object]]) -> float:
     began_ns = time.perf_counter_ns()
     await work()
     return round((time.perf_counter_ns() - began_ns) / 1e6, 3)
-
-
-async def bookies_ignoring_pause(store: "MetadataStore") -> list[BookieId]:
-    """Return the registered bookies that are not known to be bkctl's, which alone pause their deletions."""
-    infos = await store.registration.service_infos(sorted((await store.registration.sets()).registered))
-    return [
-        bookie_id
-        for bookie_id, info in infos.items()
-        if isinstance(info, BkctlError) or IDENTITY_PROPERTY not in info.properties
-    ]

@@ -20,7 +20,6 @@ from bkctl.errors import (
     PartialResultError,
 )
 from bkctl.formats import isolation, ledger_metadata
-from bkctl.formats.ledger_metadata import is_unfinished_import
 from bkctl.formats.ledger_path import parse_ledger_path
 from bkctl.metadata.cluster import read_instance_id
 from bkctl.metadata.store import MetadataStore
@@ -33,7 +32,7 @@ from bkctl.placement.balance import BalancePlan, Candidates, Disk, ReplicaMove, 
 from bkctl.placement.policy import Cluster
 from bkctl.runtime.advice import Command
 from bkctl.runtime.tasks import together
-from bkctl.types import BookieId, LedgerId, LedgerMetadata
+from bkctl.types import BookieId, LedgerId, LedgerMetadata, is_unfinished_import
 
 # By default, bookies delete moved replicas once a day, and compact entry logs once a day. Bytes that are
 # still on disk long after that count as used.

@@ -31,14 +31,24 @@ from bkctl.errors import (
     UnauthorizedAccessError,
 )
 from bkctl.formats.entry import Digester
-from bkctl.formats.ledger_metadata import IMPORTING_KEY, is_same_ledger, is_unfinished_import
+from bkctl.formats.ledger_metadata import is_same_ledger
 from bkctl.operations.ledgers.archive_feed import size_in_memory
 from bkctl.quorum.lac import NEGATIVE
 from bkctl.quorum.schedule import RoundRobinSchedule
 from bkctl.replicas.membership import MembershipCheck
 from bkctl.replicas.reader import ReplicaReader
 from bkctl.runtime.tasks import ConcurrentMap, together
-from bkctl.types import BookieId, BookieIndex, EntryId, LedgerId, LedgerMetadata, Segment, Versioned
+from bkctl.types import (
+    IMPORTING_KEY,
+    BookieId,
+    BookieIndex,
+    EntryId,
+    LedgerId,
+    LedgerMetadata,
+    Segment,
+    Versioned,
+    is_unfinished_import,
+)
 
 if TYPE_CHECKING:
     from bkctl.client.bookkeeper import BookKeeper

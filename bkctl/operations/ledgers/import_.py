@@ -40,7 +40,6 @@ from bkctl.errors import (
     NotEnoughBookiesError,
 )
 from bkctl.formats import ledger_metadata
-from bkctl.formats.ledger_metadata import IMPORTING_KEY
 from bkctl.metadata.api import ITEMS_AT_ONCE
 from bkctl.metadata.import_progress import ImportProgress
 from bkctl.operations.files import FilePath
@@ -56,7 +55,7 @@ from bkctl.replicas.reader import ReplicaReader
 from bkctl.runtime.tasks import ConcurrentMap, supervised
 from bkctl.runtime.text import count_of
 from bkctl.runtime.timestamps import now_ms
-from bkctl.types import DigestType, LedgerId, LedgerMetadata, Segment, Versioned
+from bkctl.types import IMPORTING_KEY, DigestType, LedgerId, LedgerMetadata, Segment, Versioned
 from bkctl.wire.events import IdState
 
 if TYPE_CHECKING:

@@ -7,12 +7,11 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from bkctl.errors import BadInputError, MetadataSerializationError, PartialResultError
 from bkctl.formats.bookie_id import parse as parse_bookie_id
-from bkctl.formats.ledger_metadata import STATE_NAMES, state_name
 from bkctl.operations.progress import ProgressCallback, notify, report_step
 from bkctl.runtime.advice import Command
 from bkctl.runtime.text import count_of
 from bkctl.runtime.timestamps import is_older, now_ms
-from bkctl.types import BookieId, LedgerId, LedgerMetadata, MetadataState
+from bkctl.types import STATE_NAMES, BookieId, LedgerId, LedgerMetadata, MetadataState, state_name
 
 if TYPE_CHECKING:
     from bkctl.metadata.ledgers import LedgerManager

@@ -10,12 +10,11 @@ from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, field
 
 from bkctl.formats import ledger_metadata
-from bkctl.formats.ledger_metadata import IMPORTING_KEY
 from bkctl.formats.loss_record import LossRecord
 from bkctl.metadata.drivers.session import Change
 from bkctl.metadata.recreation import VERSION_MARGIN
 from bkctl.quorum.schedule import RoundRobinSchedule
-from bkctl.types import BookieId, EntryId, LedgerId, LedgerMetadata, MetadataState
+from bkctl.types import IMPORTING_KEY, BookieId, EntryId, LedgerId, LedgerMetadata, MetadataState
 from tests.sim.operator.bookie import SimBookie
 from tests.sim.operator.processes import Machines
 from tests.sim.oracle import _LEGAL, _describe_metadata

@@ -9,7 +9,6 @@ from unittest.mock import patch
 
 from bkctl.admin.v1 import admin_pb2 as pb
 from bkctl.errors import MetadataAccessError, MetadataUnreachableError
-from bkctl.formats.ledger_metadata import IMPORTING_KEY
 from bkctl.metadata.generations import Generations
 from bkctl.metadata.import_progress import ImportProgress
 from bkctl.metadata.registration import RegistrationManager
@@ -17,7 +16,7 @@ from bkctl.metadata.store import MetadataStore
 from bkctl.runtime.timestamps import now_ms
 from bkctl.server.saturation import report
 from bkctl.server.saturation.rule import Resource, Totals, Verdict
-from bkctl.types import BookieId, MetadataState
+from bkctl.types import IMPORTING_KEY, BookieId, MetadataState
 from tests.support.maintenance import reserve
 from tests.support.oxia_server import OxiaServer
 from tests.support.polling import eventually

@@ -9,9 +9,8 @@ from itertools import count
 
 import pytest
 
-from bkctl.formats.ledger_metadata import IMPORTING_KEY
 from bkctl.inspection.diagnosis import DiagnosisCode
-from bkctl.types import MetadataState
+from bkctl.types import IMPORTING_KEY, MetadataState
 from tests.unit.cli.results import items
 from tests.unit.cli.terminal_output import four_bookies  # noqa: F401 # a fixture
 

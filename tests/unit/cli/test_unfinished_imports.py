@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from bkctl.cli.exit_codes import ExitCode
-from bkctl.formats.ledger_metadata import IMPORTING_KEY
+from bkctl.types import IMPORTING_KEY
 from tests.unit.cli.conftest import Bkctl
 from tests.unit.cli.results import item, items
 from tests.unit.cli.small_cluster import SmallCluster, small_cluster

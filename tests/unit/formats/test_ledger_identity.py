@@ -20,8 +20,7 @@ from bkctl.formats.ledger_identity import (
     provisional_identity,
     updated_identity,
 )
-from bkctl.formats.ledger_metadata import IMPORTING_KEY
-from bkctl.types import DigestType, LedgerMetadata, Segment
+from bkctl.types import IMPORTING_KEY, DigestType, LedgerMetadata, Segment
 
 OWN = LedgerMetadata(1, 1, 1, (Segment(0, ("a",)),), ctime_ms=500, created_ms=1000, creator_token=7)
 JAVA = replace(OWN, ctime_ms=None)  # without storeSystemTimeAsLedgerCreationTime

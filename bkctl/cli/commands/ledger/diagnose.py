@@ -15,10 +15,9 @@ from bkctl.cli.render import Column, Row, emit, print_line
 from bkctl.cli.rows.options import has_row_options
 from bkctl.cli.shared.symbols import status_symbol
 from bkctl.filters.quantities import parse_duration_s
-from bkctl.formats.ledger_metadata import state_name
 from bkctl.runtime.connection_errors import not_responding
 from bkctl.runtime.text import count_of, one_line
-from bkctl.types import LedgerId
+from bkctl.types import LedgerId, state_name
 
 if TYPE_CHECKING:
     from bkctl.inspection.diagnosis import Diagnosis, DiagnosisFinding

@@ -18,10 +18,9 @@ from bkctl.cli.rows.options import has_row_options
 from bkctl.cli.shared.id_lists import exit_if_failed, listed_ledgers
 from bkctl.cli.shared.ledger_rows import LEDGER_COLUMNS, STREAM_COLUMNS, ledger_row, quorums_text, with_stream
 from bkctl.errors import BkctlError
-from bkctl.formats.ledger_metadata import IMPORTING
 from bkctl.runtime.advice import Command
 from bkctl.runtime.text import count_of, format_bytes
-from bkctl.types import BookieId, LedgerId, LedgerMetadata
+from bkctl.types import IMPORTING, BookieId, LedgerId, LedgerMetadata
 
 if TYPE_CHECKING:
     from bkctl.inspection.current_lacs import CurrentLac

@@ -27,10 +27,9 @@ from bkctl.cli.run_admin import run_admin
 from bkctl.cli.traits import Traits
 from bkctl.errors import BkctlError
 from bkctl.filters.quantities import parse_duration_s
-from bkctl.formats.ledger_metadata import is_unfinished_import
 from bkctl.operations.bookies.common import parse_bookie_ids
 from bkctl.operations.bookies.control import resolve_own_bookie_id
-from bkctl.types import BookieId, LedgerId, LedgerMetadata, Segment
+from bkctl.types import BookieId, LedgerId, LedgerMetadata, Segment, is_unfinished_import
 
 if TYPE_CHECKING:
     from bkctl.autorecovery.worker.fragment_replicator import FragmentReplicator
