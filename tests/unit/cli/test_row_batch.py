@@ -14,7 +14,7 @@ from bkctl.cli.commands.log import read as log_read
 from bkctl.cli.options import GlobalOptions, Output
 from bkctl.cli.render import Column, RowWriter
 from bkctl.cli.row_batch import RowBatch
-from bkctl.cli.rows.names import name_line
+from bkctl.cli.rows.columns import name_line
 from bkctl.cli.shared import payload_sinks
 from bkctl.errors import CorruptDataError
 from bkctl.formats.dlsn import Dlsn
