@@ -27,7 +27,7 @@ from tests.support.embedded_bookie import KEY, OWN_DISK, Wire, add, entry, fence
 from tests.support.polling import eventually_async
 from tests.support.small_disks import small_disks
 
-pytestmark = pytest.mark.simulated
+pytestmark = [pytest.mark.simulated, pytest.mark.slow]
 
 EREADONLY = ResultCode.EREADONLY.rc
 MIB = 1 << 20

@@ -27,7 +27,7 @@ from tests.support.embedded_bookie import KEY
 from tests.support.polling import eventually_async
 from tests.unit.server.gc_world import ME, World, body, described, world
 
-pytestmark = pytest.mark.simulated
+pytestmark = [pytest.mark.simulated, pytest.mark.slow]
 
 UNKNOWN = "EUNKNOWNLEDGERSTATE"
 OPEN_HERE = described([ME, "b"])

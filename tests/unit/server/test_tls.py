@@ -20,6 +20,8 @@ from tests.support.certificates import Authority, authority
 from tests.support.embedded_bookie import Wire, add, read, running_bookie
 from tests.unit.server.auth_helpers import client_keys, pool_to
 
+pytestmark = pytest.mark.slow
+
 B1 = BookieId("bookie-1")
 
 

@@ -18,6 +18,8 @@ from bkctl.storage.ledger_storage import LedgerStorage, StorageSettings
 from bkctl.storage.write_cache import ENTRY_OVERHEAD_BYTES, WriteCache
 from tests.unit.storage.faulty_fs import FaultyFs
 
+pytestmark = pytest.mark.slow
+
 KEY = b"k" * 20
 KIB = 1024
 

@@ -46,7 +46,7 @@ from tests.support.embedded_bookie import (
 )
 from tests.support.polling import eventually_async
 
-pytestmark = pytest.mark.simulated
+pytestmark = [pytest.mark.simulated, pytest.mark.slow]
 
 ME = BookieId("bookie-1")
 OTHER, THIRD, FOURTH = BookieId("bookie-2"), BookieId("bookie-3"), BookieId("bookie-4")

@@ -47,7 +47,7 @@ from tests.unit.server.word_entries import (
     write_old,
 )
 
-pytestmark = [pytest.mark.fault("F86"), pytest.mark.simulated]
+pytestmark = [pytest.mark.fault("F86"), pytest.mark.simulated, pytest.mark.slow]
 
 
 def spy(name):

@@ -23,7 +23,7 @@ from tests.support.embedded_bookie import OWN_DISK, Wire, add, entry, read
 from tests.support.polling import eventually_async
 from tests.unit.server.directories.helpers import EREADONLY, ME, ONLINE, Site, hanging, states, tick
 
-pytestmark = pytest.mark.fault("F50")
+pytestmark = [pytest.mark.fault("F50"), pytest.mark.slow]
 
 TIMEOUT_TICKS = 121
 LARGE = bytes(300_000)

@@ -30,7 +30,7 @@ from tests.unit.server.directories.helpers import (
     states,
 )
 
-pytestmark = pytest.mark.simulated
+pytestmark = [pytest.mark.simulated, pytest.mark.slow]
 
 
 async def write_both(server: BookieServer, entry_id: int = 0) -> Wire:

@@ -20,7 +20,7 @@ from bkctl.storage.fs import OsFs
 from tests.support.bookie_health import problems_of
 from tests.unit.server.gc_world import ME, body, described, world
 
-pytestmark = pytest.mark.simulated
+pytestmark = [pytest.mark.simulated, pytest.mark.slow]
 
 
 def directory_of(w):

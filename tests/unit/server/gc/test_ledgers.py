@@ -23,7 +23,7 @@ from tests.support.embedded_bookie import KEY, metadata_store
 from tests.support.polling import eventually_async
 from tests.unit.server.gc_world import ME, World, body, described, world
 
-pytestmark = pytest.mark.simulated
+pytestmark = [pytest.mark.simulated, pytest.mark.slow]
 
 ELSEWHERE = described("ab", "ac", last=14)
 

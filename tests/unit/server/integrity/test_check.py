@@ -37,7 +37,7 @@ from tests.support.embedded_bookie import metadata_store, running_bookie
 from tests.support.packing import pack_entries
 from tests.support.polling import eventually_async
 
-pytestmark = pytest.mark.simulated
+pytestmark = [pytest.mark.simulated, pytest.mark.slow]
 
 ME, A, B, C = (BookieId(name) for name in ("bookie-1", "a:1", "b:1", "c:1"))
 OPEN, IN_RECOVERY, CLOSED = MetadataState.OPEN, MetadataState.IN_RECOVERY, MetadataState.CLOSED

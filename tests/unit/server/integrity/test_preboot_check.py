@@ -41,7 +41,7 @@ from tests.support.embedded_bookie import (
     running_bookie,
 )
 
-pytestmark = pytest.mark.simulated
+pytestmark = [pytest.mark.simulated, pytest.mark.slow]
 
 ME, A, B, C = (BookieId(name) for name in ("bookie-1", "a:1", "b:1", "c:1"))
 OPEN, IN_RECOVERY, CLOSED = MetadataState.OPEN, MetadataState.IN_RECOVERY, MetadataState.CLOSED

@@ -34,7 +34,7 @@ from tests.unit.server.word_entries import (
     write_old,
 )
 
-pytestmark = pytest.mark.simulated
+pytestmark = [pytest.mark.simulated, pytest.mark.slow]
 
 UNKNOWN, DENIALS = "EUNKNOWNLEDGERSTATE", {"ENOENTRY", "ENOLEDGER"}
 REMOVALS = ("announced", "collected", "unannounced")

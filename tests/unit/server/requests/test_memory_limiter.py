@@ -31,6 +31,8 @@ from tests.sim.storage_node import InlineExecutor
 from tests.support.embedded_bookie import KEY, Wire, add, entry, fence, read, running_bookie
 from tests.support.polling import eventually_async
 
+pytestmark = pytest.mark.slow
+
 MIB = 1 << 20
 HALF_FRAME = struct.pack(">I", 5 * MIB - 4) + b"\x02\x01\0\0xx"
 
