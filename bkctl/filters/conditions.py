@@ -5,10 +5,12 @@ therefore never selects all rows or none, which matters because the result may b
 
 | Operator | Holds if the row's value |
 |---|---|
-| `=`, `!=` | equals the given one, is displayed like it, or is a list with it; `-` or nothing is missing |
-| `==`, `!==` | as a whole is the given text, even if that looks like syntax, such as a list or a pattern |
+| `=`, `!=` | equals the given one, is displayed like it, or is a list that has it as an item |
+| `==`, `!==` | equals the given text as a whole, even if that looks like a list or a pattern |
 | `<`, `<=`, `>`, `>=` | is ordered so; a missing value never is |
 | `~` | contains the given text, as stored or as displayed |
+
+An empty value or `-` stands for a missing one.
 
 A time names a period, such as a whole day. A row's time is before it (`<`), in it (`=`) or after it (`>`).
 """
