@@ -37,7 +37,7 @@ class Shape(NamedTuple):
         return sum(self.digits)
 
     def relative_path(self, ledger_id: int) -> str:
-        text = f"{ledger_id:0{self.total_digits}d}"
+        text = str(ledger_id).zfill(sum(self.digits))
         path, start = "", 0
         for length in self.digits[:-1]:
             path += text[start : start + length] + "/"
@@ -61,6 +61,7 @@ def _piece_pattern(shape: Shape, depth: int) -> re.Pattern[str]:
 FLAT_SHAPE = Shape((10,))
 SHORT_SHAPE = Shape((2, 4, 4))
 LONG_SHAPE = Shape((3, 4, 4, 4, 4))
+_SHORT_IDS_END = 10**SHORT_SHAPE.total_digits
 
 
 class ManagerType(enum.Enum):
@@ -98,7 +99,7 @@ def ledger_path(root: str, manager: ManagerType, ledger_id: LedgerId) -> str:
     if not 0 <= ledger_id <= LEDGER_ID_MAX:
         raise IncorrectParameterError(f"ledger id {ledger_id} is not in 0 .. 2**63 - 1")
     shape = manager.shapes[-1] if ledger_id >= HYBRID_BOUNDARY else manager.shapes[0]
-    if shape is SHORT_SHAPE and len(str(ledger_id)) > shape.total_digits:
+    if shape is SHORT_SHAPE and ledger_id >= _SHORT_IDS_END:
         raise IncorrectParameterError(f"ledger id {ledger_id} has more than 10 digits ({manager.value})")
     return f"{root}/{shape.relative_path(ledger_id)}"
 

@@ -10,6 +10,8 @@ deleted again has another one, and so gets a new period even if the bookie has s
 import enum
 import math
 from collections.abc import Callable, Iterable, Sequence
+from itertools import repeat
+from operator import contains
 
 import numpy as np
 from numpy.typing import NDArray
@@ -152,7 +154,7 @@ class Removals:
 
     def is_pending(self, ledger_id: int) -> bool:
         """Return whether the ledger may be deleted at any moment."""
-        return any(ledger_id in ledger_ids for ledger_ids in self._pending.values())
+        return any(map(contains, self._pending.values(), repeat(ledger_id)))
 
     def set_pending(self, stage: Removal, ledger_ids: Iterable[int]) -> None:
         """Replace the ledgers of a pending stage, before their final check. They leave the other one."""
