@@ -23,7 +23,7 @@ from pathlib import Path
 from typing import Protocol
 
 from bkctl.native import extension
-from bkctl.storage import modes
+from bkctl.storage import linux_calls, modes
 from bkctl.storage.pinned import PinnedDirectories
 
 log = logging.getLogger(__name__)
@@ -36,7 +36,8 @@ DIRECT_ALIGNMENT = 4096  # of the buffer, offset and size of an uncached read
 
 # On macOS, fsync(2) leaves data in the drive's volatile cache, where a power failure loses it.
 _FULL_SYNC: int | None = getattr(fcntl, "F_FULLFSYNC", None)
-_NOT_SUPPORTED = frozenset((errno.ENOSYS, errno.EOPNOTSUPP, errno.ENOTSUP, errno.ENOTTY, errno.EINVAL))
+_NO_SUCH_CALL = frozenset((errno.ENOSYS, errno.EOPNOTSUPP, errno.ENOTSUP))
+_NOT_SUPPORTED = _NO_SUCH_CALL | {errno.ENOTTY, errno.EINVAL}
 
 _read_parts = extension.read_parts
 _write_synced = extension.write_synced
@@ -96,10 +97,26 @@ class Fs(Protocol):
     def size(self, fd: int) -> int:
         """Return the length of the file in bytes."""
 
+    def allocated_bytes(self, fd: int) -> int:
+        """Return the space that the file occupies, which excludes its holes."""
+
     def truncate(self, fd: int, size_bytes: int) -> None: ...
 
     def allocate(self, fd: int, offset: int, size_bytes: int) -> None:
         """Reserve blocks and extend the file with zeros up to `offset + size_bytes`."""
+
+    def punch_hole(self, fd: int, offset: int, size_bytes: int) -> bool:
+        """Make a range read as zeros, and free its whole blocks. The file keeps its length.
+
+        Returns False, and changes nothing, if the file system has no holes. Like a write, a hole may become
+        durable at any time, in any order with other unsynced changes. It can fail with ENOSPC.
+        """
+
+    def write_back(self, fd: int) -> None:
+        """Send the file's written data to the device, and wait for it. This makes nothing durable.
+
+        A failure counts as a failed sync, because the kernel does not report the error again.
+        """
 
     def fdatasync(self, fd: int) -> None: ...
 
@@ -234,6 +251,9 @@ class OsFs:
     def size(self, fd: int) -> int:
         return os.fstat(fd).st_size
 
+    def allocated_bytes(self, fd: int) -> int:
+        return 512 * os.fstat(fd).st_blocks
+
     def truncate(self, fd: int, size_bytes: int) -> None:
         os.ftruncate(fd, size_bytes)
 
@@ -251,6 +271,18 @@ class OsFs:
         """Write zeros from the end of the file to `end`."""
         for offset in range(self.size(fd), end, len(_ZEROS)):
             self.write(fd, memoryview(_ZEROS)[: end - offset], offset)
+
+    def punch_hole(self, fd: int, offset: int, size_bytes: int) -> bool:
+        with suppress_errno(_NO_SUCH_CALL):
+            linux_calls.punch_hole(fd, offset, size_bytes)
+            return True
+        return False
+
+    def write_back(self, fd: int) -> None:
+        with suppress_errno(_NO_SUCH_CALL):
+            linux_calls.write_dirty_pages(fd)
+            return
+        self.fdatasync(fd)
 
     def fdatasync(self, fd: int) -> None:
         if _FULL_SYNC is None and hasattr(os, "fdatasync"):

@@ -27,6 +27,7 @@ from bkctl.storage.fs import Buffer, SyncFailedError
 from bkctl.storage.index.keys import NOT_INDEXED, Keys, entry_keys
 
 _SECTOR = 512
+_BLOCK = 4096
 _DISK_BYTES = 1 << 40
 
 
@@ -76,6 +77,12 @@ class _File:
                         left.apply(offset + start, data[start : start + _SECTOR])
         left.sync()
         return left
+
+
+def allocated_bytes(data: bytearray) -> int:
+    """Return the space that a file occupies if each block of zeros is a hole."""
+    blocks = (data[start : start + _BLOCK] for start in range(0, len(data), _BLOCK))
+    return _BLOCK * sum(block.count(0) < len(block) for block in blocks)
 
 
 class Disk:
@@ -236,6 +243,9 @@ class SimFs:
     def size(self, fd: int) -> int:
         return len(self._open[fd][0].data)
 
+    def allocated_bytes(self, fd: int) -> int:
+        return allocated_bytes(self._open[fd][0].data)
+
     def truncate(self, fd: int, size_bytes: int) -> None:
         file, path = self._open[fd]
         self.disk.change("truncate", path)
@@ -246,6 +256,16 @@ class SimFs:
         if offset + size_bytes > len(file.data):
             self.disk.change("allocate", path)
             self._write(file, offset + size_bytes, None)
+
+    def punch_hole(self, fd: int, offset: int, size_bytes: int) -> bool:
+        file, path = self._open[fd]
+        self.disk.change("punch", path)
+        if offset < len(file.data):
+            self._write(file, offset, bytes(min(size_bytes, len(file.data) - offset)))
+        return True
+
+    def write_back(self, fd: int) -> None:
+        self.disk.change("write back", self._open[fd][1])
 
     def fdatasync(self, fd: int) -> None:
         file, path = self._open[fd]

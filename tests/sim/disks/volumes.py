@@ -416,6 +416,9 @@ class VolumeFs:
 
     fdatasync = fsync
 
+    def write_back(self, fd: int) -> None:
+        self._changed(fd, "sync")
+
     def prefetch(self, fd: int, offset: int, size_bytes: int) -> None: ...
 
     def drop_cached(self, fd: int, offset: int, size_bytes: int) -> None: ...

@@ -92,7 +92,7 @@ class SimFs(OsFs):
     def fsync(self, _file: Any) -> None:
         self._check()
 
-    fdatasync = fsync_dir = fsync
+    fdatasync = fsync_dir = write_back = fsync
 
     def usable_bytes(self, path: Path) -> int:
         return int(_DISK_BYTES * (1 - self._usage))

@@ -62,6 +62,9 @@ class FaultyFs(OsFs):
         self.step()
         super().truncate(fd, size_bytes)
 
+    def write_back(self, fd: int) -> None:
+        self.step()
+
     def fdatasync(self, fd: int) -> None:
         self.fsync(fd)
 
