@@ -162,12 +162,12 @@ class DirectoryStorage(LedgerStates["DirectoryStorage"]):
 
     @property
     def log_syncs(self) -> Histogram:
-        """Return the durations of the syncs of entry logs (any thread)."""
+        """Return the durations of the syncs and write-backs of entry logs (any thread)."""
         return self._writer.syncs
 
     @property
     def synced_bytes(self) -> int:
-        """Return the total size of the steps among those syncs (any thread)."""
+        """Return the total size of the steps among those (any thread)."""
         return self._writer.synced_bytes
 
     @property
@@ -349,8 +349,8 @@ class DirectoryStorage(LedgerStates["DirectoryStorage"]):
         """
         frozen = self._frozen
         if frozen is not None and not frozen.durable:
-            with self.io.flushing():
-                self.flusher.flush(frozen, self.io)
+            with self.io.flush.running():
+                self.flusher.flush(frozen, self.io.flush)
 
     def leave_in_journal(self) -> None:
         """Move the replayed entries to the overflow, after their flush has failed (replaying thread)."""

@@ -53,7 +53,7 @@ class EnduringNode(StorageNode):
 class Fault:
     """A failure of the `nth` call of one kind, counted from 0. `struck` is set once it has occurred."""
 
-    kind: str  # "write" or "sync"
+    kind: str  # "write", "write back" or "sync"
     nth: int
     number: int = errno.EIO
     torn: bool = False  # write half of the data first, rounded down to a sector
@@ -70,7 +70,7 @@ class Fault:
 @contextmanager
 def failing(fault: Fault) -> Iterator[None]:
     """Inject `fault` into the simulated disks. A failed sync loses its pages even if a later one succeeds."""
-    write, sync = SimFs.write, SimFs.fdatasync
+    write = SimFs.write
 
     def failing_write(self: SimFs, fd: int, data: Any, offset: int) -> None:
         if fault.strikes("write"):
@@ -80,19 +80,19 @@ def failing(fault: Fault) -> Iterator[None]:
             raise OSError(fault.number, os.strerror(fault.number))
         write(self, fd, data, offset)
 
-    def failing_sync(self: SimFs, fd: int) -> None:
-        if fault.strikes("sync"):
-            file, _ = self._open[fd]
-            file.data[:] = file.durable
-            file.unsynced.clear()
-            raise OSError(fault.number, os.strerror(fault.number))
-        sync(self, fd)
+    def losing_pages(kind, call):
+        def failing_call(self, fd):
+            if fault.strikes(kind):
+                file, _ = self._open[fd]
+                file.data[:] = file.durable
+                file.unsynced.clear()
+                raise OSError(fault.number, os.strerror(fault.number))
+            call(self, fd)
 
-    with (
-        patch.object(SimFs, "write", failing_write),
-        patch.object(SimFs, "fdatasync", failing_sync),
-        patch.object(SimFs, "fsync", failing_sync),
-    ):
+        return failing_call
+
+    sync, write_back = losing_pages("sync", SimFs.fdatasync), losing_pages("write back", SimFs.write_back)
+    with patch.multiple(SimFs, write=failing_write, fdatasync=sync, fsync=sync, write_back=write_back):
         yield
 
 

@@ -360,8 +360,8 @@ LINK(renameat, a, b, c, d) LINK(linkat, a, b, c, d)
 READ(read, -1, 0) READ(readv, -1, 0) BOTH(READ, pread, d, 0) BOTH(READ, preadv, d, 0)
 READ(preadv2, d, e) READ(preadv64v2, d, e) BOTH(PREFETCH, posix_fadvise) PREFETCH(readahead)
 WRITE(write, 0) WRITE(writev, 0) BOTH(WRITE, pwrite, 0) BOTH(WRITE, pwritev, 0) WRITE(pwritev2, e) WRITE(pwritev64v2, e)
-BOTH(FD, ftruncate) BOTH(FD, fallocate) BOTH(FD, posix_fallocate) FD(close) FD(flock) FD(sync_file_range)
-SYNC(fsync) SYNC(fdatasync) POLL(epoll_wait) POLL(epoll_pwait)
+BOTH(FD, ftruncate) BOTH(FD, fallocate) BOTH(FD, posix_fallocate) FD(close) FD(flock)
+SYNC(fsync) SYNC(fdatasync) SYNC(sync_file_range) POLL(epoll_wait) POLL(epoll_pwait)
 
 /* The C extension calls preadv2 by its number. */
 long syscall(long number, ...) {

@@ -1,5 +1,7 @@
 """Writing, reading and scanning entry logs; broken bytes give one clear error."""
 
+import errno
+import os
 from collections.abc import Iterator, Sequence
 from datetime import UTC, datetime
 from pathlib import Path
@@ -334,6 +336,30 @@ def test_records_are_written_in_the_order_of_their_keys(
     written = (tmp_path / "0.log").read_bytes()[1024:]
     assert written == b"".join(parts[n] for n in order)
     assert locations[:2].tolist() == [1028, 1028 + sizes[order[0]]]
+
+
+class FailingWriteBack(OsFs):
+    """Like the kernel, this reports a write error once, so that a later sync succeeds."""
+
+    failed = False
+
+    def write_back(self, fd):
+        if not self.failed:
+            self.failed = True
+            raise OSError(errno.EIO, os.strerror(errno.EIO))
+
+
+def test_a_log_receives_nothing_more_after_a_failed_write_back(tmp_path):
+    writer, step = (
+        EntryLogWriter(tmp_path, FailingWriteBack(), log_bytes_max=1 << 30),
+        [(1, 1, bytes(300_000))],
+    )
+    append(writer, [(1, 0, b"forced")])
+    writer.force()
+    with pytest.raises(OSError, match="Input/output"):
+        append(writer, step)
+    assert [location >> 32 for location in append(writer, step)] == [1]
+    writer.close()
 
 
 def test_the_page_cache_keeps_the_newest_bytes_of_all_logs(

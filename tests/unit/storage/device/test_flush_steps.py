@@ -1,4 +1,4 @@
-"""The entry log writer syncs in steps that suit its disk."""
+"""The entry log writer sends a flush to its disk in steps that suit it."""
 
 import time
 from statistics import mode
@@ -12,28 +12,46 @@ from bkctl.storage.device.scheduler import Scheduler
 from bkctl.storage.entry_log_writer import EntryLogWriter
 from bkctl.storage.fs import OsFs
 from bkctl.storage.index.keys import KEY
-from tests.support.disks import HDD, Speed
+from tests.support.disks import CLOUD, HDD, Speed
 
 KIB, MIB = 1 << 10, 1 << 20
 SSD = Speed(iops=10_000, mb_per_s=1000)
 
 
 class TimedFs(OsFs):
-    def __init__(self, loop, speed):
-        self.loop, self.speed, self.steps = loop, speed, []
+    """Without `writes_back`, only a sync waits for the disk, as on ZFS or with a large volatile cache."""
 
-    def fdatasync(self, fd):
+    def __init__(self, loop, speed, writes_back):
+        self.loop, self.speed, self.writes_back = loop, speed, writes_back
+        self.steps, self.syncs_s, self._sent_bytes = [], [], 0
+
+    def write_back(self, fd):
         self.steps.append(self.size(fd) - sum(self.steps))
-        self.loop.block(1 / self.speed.iops + self.steps[-1] / self.speed.mb_per_s / 1e6)
+        if self.writes_back:
+            self._send(fd)
+
+    def fsync(self, fd):
+        self.syncs_s.append(self._send(fd))
+
+    fdatasync = fsync
+
+    def fsync_dir(self, path): ...
+
+    def _send(self, fd):
+        size_bytes, self._sent_bytes = self.size(fd) - self._sent_bytes, self.size(fd)
+        self.loop.block(took_s := 1 / self.speed.iops + size_bytes / self.speed.mb_per_s / 1e6)
+        return took_s
 
 
 @pytest.fixture
 def flush(runner, tmp_path, monkeypatch):
-    def run(speed, adds_mib_per_s, *, size=6 * MIB, record_bytes=16 * KIB, shares_journal=True):
+    def run(
+        speed, adds_mib_per_s, *, size=6 * MIB, record_bytes=16 * KIB, shares_journal=True, writes_back=True
+    ):
         def added_bytes():
             return int((time.monotonic() - began_s) * adds_mib_per_s * MIB)
 
-        fs, began_s = TimedFs(runner.get_loop(), speed), time.monotonic()
+        fs, began_s = TimedFs(runner.get_loop(), speed, writes_back), time.monotonic()
         scheduler = Scheduler(shares_journal=shares_journal, added_bytes=added_bytes)
         io = DirectoryIo(scheduler, lambda: 0)
         keys = [entry_key(1, entry_id) for entry_id in range(size // record_bytes)]
@@ -42,13 +60,13 @@ def flush(runner, tmp_path, monkeypatch):
         writer = EntryLogWriter(tmp_path, fs, log_bytes_max=1 << 30)
         kept = []
         monkeypatch.setattr(writer.page_cache, "keep", lambda _, first, end: kept.append(end - first))
-        with io.flushing():
+        with io.flush.running():
             fs.loop.block(0.001)  # sorting the entries
-            writer.append(arena, np.array(keys, KEY), len(arena) - np.cumsum(sizes), sizes, io)
-        writer.force()
+            writer.append(arena, np.array(keys, KEY), len(arena) - np.cumsum(sizes), sizes, io.flush)
+            writer.force(io.flush)
         writer.close()
         assert sum(kept) == 1024 + len(arena)  # the page cache's window learns of each byte once
-        fs.is_fast = io.model.is_fast
+        fs.model = io.model
         assert (tmp_path / "0.log").read_bytes()[1024:] == b"".join(records)
         return fs
 
@@ -56,8 +74,8 @@ def flush(runner, tmp_path, monkeypatch):
 
 
 @pytest.mark.parametrize("record_bytes", [KIB, 16 * KIB, 300 * KIB])
-def test_a_flush_beside_a_journal_syncs_small_steps_of_whole_records(flush, record_bytes):
-    assert MIB <= mode(flush(SSD, 5, record_bytes=record_bytes).steps[3:]) < MIB + record_bytes
+def test_a_flush_beside_a_journal_writes_small_steps_of_whole_records(flush, record_bytes):
+    assert MIB <= mode(flush(SSD, 5, record_bytes=record_bytes).steps) < MIB + record_bytes
 
 
 @pytest.mark.parametrize(("speed", "step_mib"), [(HDD, 8), (SSD, 2)], ids=["hdd", "ssd"])
@@ -70,20 +88,38 @@ def test_a_slow_disk_gets_large_steps_even_if_its_syncs_look_cheap(flush):
     assert max(flush(Speed(10_000, 150), 20, size=16 * MIB, shares_journal=False).steps) >= 8 * MIB
 
 
+@pytest.mark.slow
+def test_most_steps_end_without_a_sync(flush):
+    disk = flush(CLOUD, 40, size=32 * MIB)
+    assert len(disk.syncs_s) <= 12 < len(disk.steps) / 4
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("shares_journal", [False, True])
+def test_the_speed_is_learned_even_if_a_write_back_does_nothing(flush, shares_journal):
+    slow = Speed(iops=150, mb_per_s=30)
+    disk = flush(slow, 5, size=64 * MIB, shares_journal=shares_journal, writes_back=False)
+    assert not disk.model.is_fast
+    assert disk.model.bytes_per_s == pytest.approx(30e6, rel=0.3)
+    assert disk.model.operation_s == pytest.approx(1 / 150, rel=0.1)
+    assert max(disk.syncs_s) < 1
+
+
 @pytest.mark.parametrize("shares_journal", [False, True])
 def test_the_writes_of_a_journal_count_towards_the_speed_of_its_own_disk(flush, shares_journal):
     disk = flush(Speed(10_000, 140), 180, shares_journal=shares_journal)
-    assert disk.is_fast == shares_journal
+    assert disk.model.is_fast == shares_journal
 
 
 @pytest.mark.parametrize(("mb_per_s", "is_fast"), [(125, False), (400, True)])
 def test_directories_that_always_flush_together_learn_the_speed_of_their_device(runner, mb_per_s, is_fast):
     scheduler, round_s = Scheduler(), 2 * MIB / mb_per_s / 1e6
     first, second = (DirectoryIo(scheduler, lambda: 0) for _ in range(2))
-    with first.flushing(), second.flushing():
+    with first.flush.running(), second.flush.running():
         for _ in range(20):
             began_s = time.monotonic()
             runner.get_loop().block(round_s)
-            first.note_flush_sync(MIB, began_s)
+            if first.flush.note_step(MIB, began_s):
+                first.flush.note_sync(time.monotonic())
     assert scheduler.model.is_fast == is_fast
     assert scheduler.model.bytes_per_s == pytest.approx(mb_per_s * 1e6, rel=0.1)

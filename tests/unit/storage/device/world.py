@@ -137,9 +137,10 @@ class World:
             self._flushing, self._active = self._active, 0
             self._policy.begin_flush(self._flushing, self._ledgers)
             self._update()
-            with self.io.flushing():
+            with self.io.flush.running():
                 while self._flushed < self._flushing:
                     await self._flush_step()
+                self.io.flush.note_sync(await self._write(PROBE_BYTES))
             self._flushing = self._flushed = 0
             self._policy.end_flush(self._active)
             for _ in range(_CHECKPOINT_SYNCS):
@@ -147,13 +148,19 @@ class World:
             self.io.set_checkpointing(False)
 
     async def _flush_step(self):
-        step_bytes, probes = self.io.next_flush_step()
+        io = self.io.flush
+        step_bytes, probes = io.next_step()
         step_bytes = min(step_bytes, self._flushing - self._flushed)
-        for size_bytes in [PROBE_BYTES] * probes + [step_bytes]:
-            began_s = time.monotonic()
-            await self.disk.serve(IoClass.FLUSH, size_bytes)
-            self.io.note_flush_sync(size_bytes, began_s)
+        for _ in range(probes):
+            io.note_probe(await self._write(PROBE_BYTES))
+        if io.note_step(step_bytes, await self._write(step_bytes)):
+            io.note_sync(await self._write(PROBE_BYTES))  # the file system's commit
         self._flushed += step_bytes
+
+    async def _write(self, size_bytes):
+        began_s = time.monotonic()
+        await self.disk.serve(IoClass.FLUSH, size_bytes)
+        return began_s
 
     async def _read(self, load):
         is_sequential = load.kind in (IoClass.COMPACTION, IoClass.SCRUB)
