@@ -199,8 +199,8 @@ class BookieSettings(SecuritySettings):
     """`true` has the same effect as `journalMaxGroupWaitMSec=0`."""
     journal_piece_bytes_min: int = _setting("bkctl.journalPieceBytesMin", 32768, low=0)
     """Entries stay in the journal file, which becomes an entry log, if they arrive in contiguous pieces of at
-    least this many bytes. This requires one journal and one ledger directory on the same file system. 0:
-    entries are always copied.
+    least this many bytes, or of 8 KiB while copying them limits the adds. This requires one journal and one
+    ledger directory on the same file system. 0: entries are always copied.
     """
     journal_skip_invalid: bool = _setting("skipReplayJournalInvalidRecord", False)
     """Start even if the journal is corrupt. Its ledgers are put in limbo, and reads of possibly lost entries

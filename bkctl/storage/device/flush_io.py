@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import NamedTuple
 
+from bkctl.storage.device.copy_limit import CopyLimit
 from bkctl.storage.device.model import PROBE_BYTES
 from bkctl.storage.device.scheduler import DirectoryNeeds, Scheduler
 
@@ -32,10 +33,12 @@ class FlushIo:
     def __init__(self, scheduler: Scheduler, needs: DirectoryNeeds) -> None:
         self._scheduler = scheduler
         self._needs = needs
-        self._began_s = self._step_began_s = self._busy_s = 0.0
+        self._began_s = self._step_began_s = time.monotonic()
+        self._busy_s = 0.0
         self._first_added_bytes, self._probed_s = 0, -math.inf
         self._steps: list[tuple[int, _Wait]] = []  # since the last sync, with their sizes
         self._measured_bytes = 0
+        self._copy_limit = CopyLimit()
 
     def busy_s(self, now_s: float) -> float:
         """Return the total duration of the flushes (any thread)."""
@@ -44,14 +47,27 @@ class FlushIo:
     @contextmanager
     def running(self) -> Iterator[None]:
         """Mark a flush."""
-        self._began_s = self._step_began_s = time.monotonic()
-        self._needs.flush_ended_s, self._first_added_bytes = math.inf, self._scheduler.added_bytes()
+        now_s, added_bytes, measured_bytes = (
+            time.monotonic(),
+            self._scheduler.added_bytes(),
+            self._measured_bytes,
+        )
+        self._copy_limit.note_adds(added_bytes - self._first_added_bytes, now_s - self._began_s, now_s)
+        self._began_s = self._step_began_s = now_s
+        self._needs.flush_ended_s, self._first_added_bytes = math.inf, added_bytes
         try:
             yield
+            journal_bytes, now_s = self._scheduler.added_bytes() - added_bytes, time.monotonic()
+            copied_bytes = self._measured_bytes - measured_bytes
+            self._copy_limit.note_flush(copied_bytes, journal_bytes, now_s - self._began_s, now_s)
         finally:
             self._steps.clear()
             self._needs.flush_ended_s = time.monotonic()
             self._busy_s += self._needs.flush_ended_s - self._began_s
+
+    def piece_bytes_min(self) -> int | None:
+        """Return the size of the pieces that should stay in the journal, or None if copies keep up."""
+        return self._copy_limit.piece_bytes_min(self._scheduler.model, time.monotonic())
 
     def next_step(self) -> tuple[int, int]:
         """Return the size of the next step, and the number of probes that precede it."""

@@ -10,7 +10,7 @@ Invariants:
    does not imply a sync, because deferred-sync adds need none.
 2. A flush leaves its entries in place only if all of them are in journal files, in long contiguous pieces.
    Otherwise it copies them in sorted order, because interleaved ledgers or small group commits would produce
-   logs with scattered entries.
+   logs with scattered entries. While the copy limits the adds, shorter pieces suffice; see `copy_limit`.
 3. A file is never modified while it has a journal name. That name is durably removed before sealing.
 4. Journal readers and entry log readers, including those of Apache BookKeeper, skip each other's records at
    all times. Upstream's compaction, however, mistakes master key, fence and LAC records for entries, so
@@ -50,10 +50,16 @@ _NO_LINKS = frozenset((errno.EXDEV, errno.EPERM, errno.EOPNOTSUPP, errno.EMLINK)
 
 @dataclass(slots=True)
 class _JournalLog:
-    """A journal file that doubles as an entry log. `ledger_bytes` counts the entries left in it."""
+    """A journal file that doubles as an entry log.
+
+    Attributes:
+        end: The end of the last flush that has left its entries in it. Later ones have been copied.
+        ledger_bytes: The size of the entries that were left in it.
+    """
 
     log_id: int
     fd: int
+    end: int = fmt.FIRST_POSITION + fmt.FILLER_BYTES
     ledger_bytes: LedgerBytes = field(default_factory=LedgerBytes)
 
 
@@ -85,7 +91,6 @@ class JournalLogs:
         self._piece_bytes_min = piece_bytes_min
         self._logs: dict[int, _JournalLog] = {}  # by journal id
         self.entry_bytes: Mapping[int, int] = {}
-        self._ends: dict[int, int] = {}  # journal id -> end of its last entry
         self._meta_records: dict[int, list[int]] = {}  # journal id -> offsets of its non-entry records
 
     @property
@@ -117,19 +122,19 @@ class JournalLogs:
         keys: Keys,
         positions: NDArray[np.int64],
         sizes: NDArray[np.int64],
+        piece_bytes_min: int | None,
     ) -> NDArray[np.int64] | None:
         """Return durable journal locations for these write cache records, or None if they must be copied.
 
-        `placements` comes from the write cache, and the other arguments are as for `EntryLogWriter.append`.
-        Raises OSError, after which nothing may be treated as durable.
+        `placements` comes from the write cache, and the arrays are as for `EntryLogWriter.append`.
+        `piece_bytes_min` may lower the configured size. Raises OSError, after which nothing is durable.
         """
         placements = placements[:]  # a journal that has waited for space may still extend the original
         ranges = [*journal_ranges(placements)]
-        for journal_id, _, end in ranges:
-            self._ends[journal_id] = end
         if not (ranges and len(keys) and self._piece_bytes_min):
             return None
-        found = journal_offsets(placements, positions, sizes, int(sizes.sum()) // self._piece_bytes_min)
+        piece_bytes = min(self._piece_bytes_min, piece_bytes_min or self._piece_bytes_min)
+        found = journal_offsets(placements, positions, sizes, int(sizes.sum()) // piece_bytes)
         if found is None:
             return None
         journal_ids, offsets = np.frombuffer(found, np.int64).reshape(2, -1)
@@ -161,6 +166,7 @@ class JournalLogs:
             if journal_log is None:
                 return None
             self._fs.fdatasync(journal_log.fd)
+            journal_log.end = end
             self._kept_pages.keep(journal_log.log_id, first, end)
             locations[chosen] += fmt.pack_location(journal_log.log_id, 0)
             counts.append((journal_log.ledger_bytes, held, sizes[chosen]))
@@ -205,7 +211,7 @@ class JournalLogs:
         Raises OSError, in which case the next call continues the work.
         """
         # list() takes a snapshot, as other threads add keys.
-        known = {*self._ends, *list(self._meta_records)}
+        known = {*self._logs, *list(self._meta_records)}
         for journal_id in sorted(journal_id for journal_id in known if journal_id < mark.journal_id):
             journal_log = self._logs.get(journal_id)
             if journal_log is not None:
@@ -216,11 +222,10 @@ class JournalLogs:
                 self._fs.close(journal_log.fd)
                 del self._logs[journal_id]
                 self._update_entry_bytes()
-            self._ends.pop(journal_id, None)
             self._meta_records.pop(journal_id, None)
 
     def _seal(self, journal_id: int, journal_log: _JournalLog) -> None:
-        fs, fd, end = self._fs, journal_log.fd, self._ends[journal_id]
+        fs, fd, end = self._fs, journal_log.fd, journal_log.end
         for offset in self._meta_records.get(journal_id, ()):
             if offset < end:
                 fs.write(fd, journal_format.NO_LEDGER, offset + fmt.SIZE_BYTES)

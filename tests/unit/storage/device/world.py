@@ -45,9 +45,13 @@ class Load(NamedTuple):
 
 
 class World:
-    """Runs adds and other loads. `worst` has the highest value of each figure during the last `observe`."""
+    """Runs adds and other loads. `worst` has the highest value of each figure during the last `observe`.
 
-    def __init__(self, speed, *, shares_journal=False, cache_bytes=512 * MIB, ledgers=200):
+    `entry_bytes` is the size of the ledgers' pieces in the journal, where they may stay.
+    """
+
+    def __init__(self, speed, *, shares_journal=False, cache_bytes=512 * MIB, ledgers=200, entry_bytes=0):
+        self._entry_bytes = entry_bytes
         self.disk, self.add_rate, self.worst = Disk(speed), 0.0, Counter()
         self._shares_journal, self._ledgers = shares_journal, ledgers
         self._added = self._active = self._flushing = self._flushed = 0
@@ -138,7 +142,9 @@ class World:
             self._policy.begin_flush(self._flushing, self._ledgers)
             self._update()
             with self.io.flush.running():
-                while self._flushed < self._flushing:
+                stays = self._entry_bytes >= (self.io.flush.piece_bytes_min() or math.inf)
+                self._note("stays", stays)
+                while not stays and self._flushed < self._flushing:
                     await self._flush_step()
                 self.io.flush.note_sync(await self._write(PROBE_BYTES))
             self._flushing = self._flushed = 0

@@ -11,6 +11,7 @@ from bkctl.formats import journal as journal_format
 from bkctl.formats.index import entry_key
 from bkctl.offline.check.entry_log import LogState, verify
 from bkctl.offline.digests import KnownDigests
+from bkctl.storage.device.flush_io import FlushIo
 from bkctl.storage.fs import OsFs
 from bkctl.storage.gc.log_usage import open_log, read_metadata, scan_log
 from tests.unit.storage.faulty_fs import FaultyFs
@@ -161,6 +162,28 @@ async def test_entries_in_short_pieces_of_the_journal_are_copied(tmp_path: Path,
         assert log.stat().st_nlink == 1
         assert fmt.unpack_header(log.read_bytes()) == fmt.Header()
         check(bookie, range(3))
+
+
+async def test_short_pieces_stay_while_the_copy_limits_the_adds(tmp_path, fs, monkeypatch):
+    monkeypatch.setattr(FlushIo, "piece_bytes_min", lambda _: len(entry_of(1, 0)))
+    with opened(tmp_path, fs, piece_bytes_min=1 << 20) as bookie:
+        await fill(bookie, range(3))
+        (log,) = bookie.currents[0].glob("*.log")
+        assert log.stat().st_nlink == 2
+        check(bookie, range(3))
+
+
+async def test_a_former_journal_file_ends_before_the_entries_that_were_copied(tmp_path, fs, monkeypatch):
+    with opened(tmp_path, fs, piece_bytes_min=1 << 20) as bookie:
+        with monkeypatch.context() as limited:
+            limited.setattr(FlushIo, "piece_bytes_min", lambda _: 1)
+            await fill(bookie, range(3))
+        await fill(bookie, range(3, 6))
+        await bookie.checkpointer.end_journal_logs()
+        log = bookie.currents[0] / "0.log"
+        assert scanned(log) == [(1, 0), (1, 1), (1, 2)]
+        assert verify(log, KnownDigests()).state is LogState.OK
+        check(bookie, range(6))
 
 
 async def test_entries_are_copied_if_one_of_them_is_in_no_journal(tmp_path: Path, fs: OsFs) -> None:
