@@ -259,8 +259,22 @@ final class Features {
                 admin.topics().triggerCompaction(topic);
             }
             check(status != Status.ERROR, admin.topics().compactionStatus(topic).lastError);
-            check(System.nanoTime() < deadline, "the compaction does not end");
+            if (System.nanoTime() >= deadline) {
+                throw new AssertionError("the compaction does not end: " + status + ", " + compactionState(topic));
+            }
         }
+    }
+
+    /** Shows whether the broker's compactor waits for a bookie, which is the case if a read is pending. */
+    private String compactionState(String topic) throws Exception {
+        var stats = admin.topics().getInternalStats(topic);
+        var cursor = stats.cursors.get("__compaction");
+        if (cursor == null) {
+            return "no cursor";
+        }
+        var consumers = admin.topics().getStats(topic).getSubscriptions().get("__compaction").getConsumers();
+        return cursor.pendingReadOps + " pending reads at " + cursor.readPosition + " of " + stats.lastConfirmedEntry
+                + ", permits " + consumers.stream().map(each -> each.getAvailablePermits()).toList();
     }
 
     /** The acknowledgements are confirmed first, because late ones would move the cursor forward again. */
