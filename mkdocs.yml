@@ -123,6 +123,7 @@ nav:
       - internals/data-path.md
       - internals/connections.md
       - internals/storage.md
+      - internals/journal.md
       - internals/io-scheduler.md
       - internals/limiters.md
       - internals/disks.md

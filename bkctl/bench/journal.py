@@ -17,6 +17,7 @@ from bkctl.bench.processes import Processes, describe_machine, file_system_of
 from bkctl.errors import BadInputError, BkctlError
 from bkctl.runtime.histogram import Histogram
 from bkctl.runtime.timestamps import now_ms
+from bkctl.storage.journal.direct import find_sector_bytes
 
 if TYPE_CHECKING:
     from bkctl.storage.journal.writer import Journal
@@ -83,7 +84,11 @@ def measure_journal(scratch: Path, load: JournalLoad, shown: Callable[[float, in
     home = Path(tempfile.mkdtemp(dir=scratch))
     appends = _Appends(load.outstanding)
     settings = JournalSettings(
-        home, size_bytes_max=_FILE_BYTES_MAX, backups_max=0, alignment_bytes=load.alignment
+        home,
+        size_bytes_max=_FILE_BYTES_MAX,
+        backups_max=0,
+        alignment_bytes=load.alignment,
+        sector_bytes=find_sector_bytes(home),
     )
     journal = Journal(
         settings, OsFs(), completed=appends.completed, failed=appends.failed, stalled=appends.stalled

@@ -211,6 +211,7 @@ class GroupQueue[Append: tuple[Sequence[_Buffer], int, object, bool, object]]:
     def write_groups(
         self,
         fd: int,
+        aligned: memoryview | None,
         position: int,
         end: int,
         bytes_max: int,
@@ -221,19 +222,21 @@ class GroupQueue[Append: tuple[Sequence[_Buffer], int, object, bool, object]]:
         salt: int,
         may_respond: bool,
         /,
-    ) -> tuple[int, bool, int]:
+    ) -> tuple[int, int, bool, int, int]:
         """Wait for appends, and write and sync them from `position` on, without the GIL.
 
         A group has about `bytes_max` at most. It gets padding and a commit record, unless `filler_start` is
         empty. That record claims that the file is synced up to the group, which the caller must ensure.
+        For direct I/O, each group is copied to `aligned`, and its write counts as a part of its sync.
 
         With `may_respond`, each sync is followed by `respond_to_adds`. The call returns once a token
         remains, and otherwise after 20 ms or `bytes_max`. The caller must then call `collect`.
 
         Returns:
-            The end of the durable groups, whether another call can continue, and the errno of a failed sync
-            or 0. It cannot continue if the first item is None, deferred, empty or has too many parts, if the
-            group would pass `end` or need too much padding, or if the write fails. Those items stay queued.
+            The end and the number of the durable groups, whether another call can continue, and the errno of
+            a failed write and of a failed sync, or 0. It cannot continue if the first item is None, deferred,
+            empty or has too many parts, if the group would pass `end`, exceed `aligned` or need too much
+            padding, or if the write fails. Those items stay queued.
 
         Raises:
             ValueError: The alignment or the filler is invalid.

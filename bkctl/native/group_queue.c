@@ -43,6 +43,8 @@ typedef struct {
 /* The arguments of `write_groups`. */
 typedef struct {
     int fd;
+    Py_buffer aligned; /* for direct I/O; otherwise its `buf` is NULL */
+    long long groups;  /* committed so far */
     long long position, end, bytes_max, alignment;
     const unsigned char *start; /* the first bytes of a filler */
     Py_ssize_t start_bytes, size_at;
@@ -60,7 +62,7 @@ typedef struct {
     long long size_bytes, filler_bytes;
     unsigned char filler[FILLER_BYTES_MAX];
     int64_t began_ns, written_ns, synced_ns;
-    int sync_errno;
+    int write_errno, sync_errno;
 } Group;
 
 static void free_item(Item *item)
@@ -301,6 +303,22 @@ static int add_trailer(const Target *target, Group *group)
     return 1;
 }
 
+/* Replace the group's parts with one aligned copy. Return 0 if it is too large. */
+static int join_parts(const Py_buffer *aligned, Group *group)
+{
+    size_t size = 0;
+    for (int number = 0; number < group->count; number++) {
+        const struct iovec *part = &group->parts[number];
+        if (part->iov_len > (size_t)aligned->len - size)
+            return 0;
+        memcpy((char *)aligned->buf + size, part->iov_base, part->iov_len);
+        size += part->iov_len;
+    }
+    group->parts[0] = (struct iovec){aligned->buf, size};
+    group->count = 1;
+    return 1;
+}
+
 /* Return whether a group was written. It is durable if group->sync_errno is 0. */
 static int write_next(GroupQueue *queue, const Target *target, Group *group)
 {
@@ -308,9 +326,15 @@ static int write_next(GroupQueue *queue, const Target *target, Group *group)
     if (!gather(queue, target, group) || !add_trailer(target, group)
         || target->position + group->size_bytes + group->filler_bytes > target->end)
         return 0;
-    if (write_parts(target->fd, group->parts, group->count, target->position))
-        return 0; /* the Python path writes these appends again, and reports the error */
-    group->written_ns = monotonic_ns();
+    bool is_direct = target->aligned.buf != NULL;
+    if (is_direct && !join_parts(&target->aligned, group))
+        return 0;
+    if (is_direct) /* the write waits for the device, so it counts as a part of the sync */
+        group->written_ns = monotonic_ns();
+    if ((group->write_errno = write_parts(target->fd, group->parts, group->count, target->position)))
+        return 0;
+    if (!is_direct)
+        group->written_ns = monotonic_ns();
     group->sync_errno = fdatasync(target->fd) ? errno : 0;
     group->synced_ns = monotonic_ns();
     return 1;
@@ -328,6 +352,7 @@ static int commit(GroupQueue *queue, Target *target, const Group *group)
         *next = &item->response;
         next = &item->response.next;
     }
+    target->groups++;
     group->last->group_end = target->position += group->filler_bytes;
     group->last->write_ns = group->written_ns - group->began_ns;
     group->last->sync_ns = group->synced_ns - group->written_ns;
@@ -344,7 +369,7 @@ static int commit(GroupQueue *queue, Target *target, const Group *group)
     return all_sent;
 }
 
-/* Commit groups until Python has work to do. Return 0 if the next group needs the Python path, or a sync has failed. */
+/* Commit groups until Python has work to do. Return 0 if the next group needs the Python path, or after a failure. */
 static int commit_groups(GroupQueue *queue, Target *target, Group *group)
 {
     wait_for_item(queue, NULL);
@@ -362,8 +387,9 @@ static int commit_groups(GroupQueue *queue, Target *target, Group *group)
 
 static PyObject *write_groups(PyObject *self, PyObject *arguments)
 {
-    Target target;
-    if (!PyArg_ParseTuple(arguments, "iLLLLy#ny#Kp:write_groups", &target.fd, &target.position, &target.end,
+    Target target = {0};
+    PyObject *aligned;
+    if (!PyArg_ParseTuple(arguments, "iOLLLLy#ny#Kp:write_groups", &target.fd, &aligned, &target.position, &target.end,
                           &target.bytes_max, &target.alignment, &target.start, &target.start_bytes, &target.size_at,
                           &target.commit_prefix, &target.commit_prefix_bytes, &target.salt, &target.may_respond))
         return NULL;
@@ -375,12 +401,18 @@ static PyObject *write_groups(PyObject *self, PyObject *arguments)
     Group *group = PyMem_Malloc(sizeof *group);
     if (!group)
         return PyErr_NoMemory();
-    group->sync_errno = 0;
+    if (aligned != Py_None && PyObject_GetBuffer(aligned, &target.aligned, PyBUF_WRITABLE) < 0) {
+        PyMem_Free(group);
+        return NULL;
+    }
+    group->write_errno = group->sync_errno = 0;
     int continues;
     Py_BEGIN_ALLOW_THREADS
     continues = commit_groups((GroupQueue *)self, &target, group);
     Py_END_ALLOW_THREADS
-    PyObject *result = Py_BuildValue("LNi", target.position, PyBool_FromLong(continues), group->sync_errno);
+    PyObject *result = Py_BuildValue("LLNii", target.position, target.groups, PyBool_FromLong(continues),
+                                     group->write_errno, group->sync_errno);
+    PyBuffer_Release(&target.aligned);
     PyMem_Free(group);
     return result;
 }

@@ -7,6 +7,7 @@ from bkctl.config.bookie import MIB, BookieSettings
 from bkctl.config.fields import nominal
 from bkctl.config.memory_budget import MemoryBudget
 from bkctl.formats.journal import VERSION_PADDED
+from bkctl.storage.journal.direct import find_sector_bytes
 from bkctl.storage.journal.settings import JournalSettings
 from bkctl.storage.ledger_storage import StorageSettings
 
@@ -58,6 +59,7 @@ def journal_settings(settings: BookieSettings, directory: Path) -> JournalSettin
         entry_log=entry_log,
         preallocate_bytes=settings.journal_preallocate_mib * MIB,
         alignment_bytes=settings.journal_alignment_bytes,
+        sector_bytes=find_sector_bytes(directory),
         backups_max=settings.journal_backups_max,
         sync_data=settings.journal_sync,
         write_format=settings.journal_format,

@@ -180,10 +180,16 @@ class Disk:
 
 
 class SimFs:
-    """An `Fs` on a `Disk`, with its own descriptor table."""
+    """An `Fs` on a `Disk`, with its own descriptor table.
 
-    def __init__(self, disk: Disk) -> None:
+    A direct write needs a sync like any other. If it covers only a part of a physical sector of
+    `sector_bytes`, the drive rewrites that sector, and a power loss may destroy it.
+    """
+
+    def __init__(self, disk: Disk, sector_bytes: int = _SECTOR) -> None:
         self.disk = disk
+        self._sector_bytes = sector_bytes
+        self._direct: set[int] = set()
         self._open: dict[int, tuple[_File, Path]] = {}
         self._next = 1000
 
@@ -202,6 +208,8 @@ class SimFs:
             self._write(file, 0, None)
         self._next += 1
         self._open[self._next] = (file, path)
+        if flags & getattr(os, "O_DIRECT", 0):
+            self._direct.add(self._next)
         return self._next
 
     @staticmethod
@@ -226,7 +234,16 @@ class SimFs:
     def write(self, fd: int, data: Buffer, offset: int) -> None:
         file, path = self._open[fd]
         self.disk.change("write", path)
-        self._write(file, offset, bytes(data))
+        data = bytes(data)
+        if fd in self._direct:
+            assert offset % _SECTOR == len(data) % _SECTOR == 0, "an unaligned direct write"
+            if before_bytes := offset % self._sector_bytes:
+                data, offset = (
+                    self.read(fd, before_bytes, offset - before_bytes) + data,
+                    offset - before_bytes,
+                )
+                self._write(file, offset, bytes(before_bytes))
+        self._write(file, offset, data)
 
     def write_all(self, fd: int, buffers: Sequence[Buffer], offset: int) -> None:
         self.write(fd, b"".join(bytes(buffer) for buffer in buffers), offset)

@@ -176,6 +176,7 @@ class DiskBookieNode(BookieNode):
                 entry_log=True,
             ),
             fs,
+            sector_bytes=512,
             completed=completed,
             failed=lambda error: None,
         )

@@ -8,6 +8,7 @@ import asyncio
 from collections.abc import Callable
 from concurrent.futures import Executor, Future
 from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -71,6 +72,10 @@ class InlineExecutor(Executor):
 class SteppedJournal(Journal):
     """A journal without a thread, whose queue is processed by `step`."""
 
+    def __init__(self, settings: JournalSettings, *rest: Any, sector_bytes: int = 0, **calls: Any) -> None:
+        """Ignore the sectors of this machine's disk, on which a simulation must not depend."""
+        super().__init__(replace(settings, sector_bytes=sector_bytes), *rest, **calls)
+
     def start(self, now_ms: int, after_id: int = 0) -> None:
         ids = journal_ids(self._fs, self._settings.directory)
         self._open_file(max(ids[-1] if ids else now_ms, after_id) + 1)
@@ -104,13 +109,15 @@ class StorageNode:
         entry_log_bytes_max: int = 4096,
         journal_bytes_max: int = 2048,
         piece_bytes_min: int = 0,
+        sector_bytes: int = 512,
     ) -> None:
         """Create the node.
 
         For a positive `piece_bytes_min` with one journal and directory, see `journal_logs`.
         """
         self.disk = disk
-        self.fs = SimFs(disk)
+        self.fs = SimFs(disk, sector_bytes)
+        self._sector_bytes = sector_bytes
         self._journal_dirs = [Path(f"/journal-{number}/current") for number in range(journals)]
         self._journal_bytes_max = journal_bytes_max
         self._entry_log = piece_bytes_min > 0
@@ -157,11 +164,12 @@ class StorageNode:
                 JournalSettings(
                     directory=directory,
                     size_bytes_max=self._journal_bytes_max,
-                    preallocate_bytes=1024,
+                    preallocate_bytes=2 * self._sector_bytes,
                     backups_max=0,
                     entry_log=self._entry_log,
                 ),
                 self.fs,
+                sector_bytes=self._sector_bytes,
                 completed=self._completed,
                 failed=lambda error: None,
             )

@@ -3,17 +3,23 @@
 import random
 from collections.abc import Callable
 from functools import partial
+from pathlib import Path
 from unittest.mock import patch
 
 import pytest
 
 from bkctl.errors import BkctlError, LedgerFencedError
 from bkctl.formats import entry_log as fmt
+from bkctl.formats.small_files import ZERO_MARK
 from bkctl.storage.checkpoint import Checkpointer
 from bkctl.storage.directory_storage import DirectoryStorage
 from bkctl.storage.entry_log import log_ids
 from bkctl.storage.gc import compaction
 from bkctl.storage.gc.output_log import OutputLog
+from bkctl.storage.journal.channel import JournalChannel
+from bkctl.storage.journal.direct import DirectWriter
+from bkctl.storage.journal.files import replay
+from bkctl.storage.journal.settings import JournalSettings
 from tests.sim.disk import Disk, Loss, SimFs
 from tests.sim.storage_node import StorageNode
 from tests.sim.storage_workloads import (
@@ -28,6 +34,7 @@ from tests.sim.storage_workloads import (
     distinct_images,
     run_work,
 )
+from tests.support.journal_devices import record
 from tests.support.sweeps import sweep
 
 
@@ -40,6 +47,11 @@ from tests.support.sweeps import sweep
         pytest.param(
             {"piece_bytes_min": 1, "journal_bytes_max": 2560},
             id="entries stay in journals",
+            marks=pytest.mark.long,
+        ),
+        pytest.param(
+            {"piece_bytes_min": 1, "journal_bytes_max": 10_000, "sector_bytes": 4096},
+            id="sectors of 4 KiB",
             marks=pytest.mark.long,
         ),
     ],
@@ -58,6 +70,78 @@ def test_nothing_acknowledged_is_lost_by_a_power_loss(work: Work, layout: dict[s
                 raise AssertionError(f"{where}: no start: {error}") from error
             check(point.expected, after, where)
             after.close()
+
+
+# The entry sizes of each group, and whether it is synced at once. The others go through the page cache.
+_GROUPS = [
+    *[([100], True), ([700, 30, 900], True), ([200], False), ([5000, 100], True), ([40], True)],
+    *[([9000], True), ([300, 300], False), ([30, 20_000], False), ([2000] * 4, True), ([100], True)],
+]
+
+
+def tear_journal(sector_bytes: int, *, entry_log: bool = False, found_bytes: int = 0) -> None:
+    """Lose power at each change of a journal file, which assumes sectors of `found_bytes` if that is set.
+
+    The replay must yield the synced entries, perhaps some of the next ones, and nothing else.
+    """
+    disk, directory, sent, synced = Disk(), Path("/"), [], 0
+    points = []
+    disk.operation = lambda *_: points.append((disk.copy(), synced))
+    settings = JournalSettings(
+        directory, preallocate_bytes=16384, sector_bytes=found_bytes or sector_bytes, entry_log=entry_log
+    )
+    channel = JournalChannel(settings, SimFs(disk, sector_bytes), 1, 0)
+    points.clear()
+    for sizes, sync in _GROUPS:
+        group = [record(len(sent) + number + 1, size) for number, size in enumerate(sizes)]
+        sent += group
+        channel.write([*group], sum(map(len, group)), sync=sync)
+        if not sync:
+            channel.sync()
+        synced = len(sent)
+    disk.operation("end", "")
+    for number, (state, count) in enumerate(points):
+        for seed, loss in enumerate([*Loss, *[Loss.TORN] * 10]):
+            image = SimFs(state.after_power_loss(loss, random.Random(100 * number + seed)))
+            found = [each.body for batch in replay(directory, image, ZERO_MARK) for each in batch]
+            assert found == [each[4:] for each in sent[: max(count, len(found))]], (number, seed)
+
+
+@pytest.mark.slow
+@pytest.mark.fault("F05")
+@pytest.mark.parametrize("entry_log", [False, True], ids=["journal", "entry log"])
+@pytest.mark.parametrize("sector_bytes", [512, 4096])
+def test_a_torn_direct_write_loses_no_synced_entry(sector_bytes: int, entry_log: bool) -> None:
+    tear_journal(sector_bytes, entry_log=entry_log)
+
+
+_WRITE_SYNCED = DirectWriter.write_synced
+
+
+def _write_without_sync(self: DirectWriter, *group: object) -> int | None:
+    """A direct write counts as durable, although it may be in the drive's cache."""
+    with patch.object(SimFs, "fdatasync"):
+        return _WRITE_SYNCED(self, *group)
+
+
+def _zero_from_prepared(self: DirectWriter, parts: list[bytes], position: int, *limits: int) -> int | None:
+    """The zeros continue where the last ones ended, although cached groups have passed that point."""
+    if 0 < self.prepared < position:
+        self._fs.write(self.fd, bytes(position - self.prepared), self.prepared)
+    return _WRITE_SYNCED(self, parts, position, *limits)
+
+
+@pytest.mark.parametrize("defect", [_write_without_sync, _zero_from_prepared], ids=["no sync", "late zeros"])
+@pytest.mark.mutants
+def test_a_known_defect_of_direct_writes_is_found(defect: Callable[..., object]) -> None:
+    with patch.object(DirectWriter, "write_synced", defect), pytest.raises((AssertionError, BkctlError)):
+        tear_journal(4096)
+
+
+@pytest.mark.mutants
+def test_padding_to_logical_sectors_is_found_on_a_drive_with_larger_physical_ones() -> None:
+    with pytest.raises((AssertionError, BkctlError)):
+        tear_journal(4096, found_bytes=512)
 
 
 def resume_collection(expected: Expected, node: StorageNode) -> None:

@@ -1,8 +1,8 @@
-"""A disk that can lose power: an ext4 file system in a file, mounted through a loop device.
+"""A disk that can lose power: an ext4 or XFS file system in a file, mounted through a loop device.
 
-`lose_power` shuts the file system down without flushing its data or its journal (EXT4_IOC_SHUTDOWN), so
-unsynced data in the page cache is lost. The loop device keeps all writes that it has received. Only the
-simulator also models volatile disk caches.
+`lose_power` shuts the file system down without flushing its data or its journal (EXT4_IOC_SHUTDOWN, which
+XFS shares), so unsynced data in the page cache is lost. The loop device keeps all writes that it has
+received. Only the simulator also models volatile disk caches.
 """
 
 import fcntl
@@ -28,19 +28,28 @@ def shut_down(mount: Path) -> None:
 class Disk:
     """A file system that is mounted at `mount` from its creation until `close`."""
 
-    def __init__(self, directory: Path, name: str) -> None:
-        self._image = directory / f"{name}.ext4"
+    def __init__(
+        self, directory: Path, name: str, file_system: str = "ext4", sector_bytes: int = 512
+    ) -> None:
+        self._image = directory / f"{name}.{file_system}"
+        self._is_ext4, self._sector_bytes = file_system == "ext4", sector_bytes
         self.mount = directory / name
         self.mount.mkdir(parents=True)
         with self._image.open("wb") as image:
             image.truncate(SIZE_MIB << 20)
-        subprocess.run(["mkfs.ext4", "-q", "-m", "0", str(self._image)], check=True)
+        options = ["-m", "0", "-b", "4096"] if self._is_ext4 else ["-s", f"size={sector_bytes}"]
+        subprocess.run([f"mkfs.{file_system}", "-q", *options, str(self._image)], check=True)
         self._mount()
 
     def _mount(self) -> None:
         # ext4 commits only every ten minutes, so that durability depends on the program's own syncs.
-        options = "loop,noatime,commit=600"
-        subprocess.run(["mount", "-o", options, str(self._image), str(self.mount)], check=True)
+        options = "noatime,commit=600" if self._is_ext4 else "noatime,nouuid"
+        attach = ["losetup", "--find", "--show", f"--sector-size={self._sector_bytes}", str(self._image)]
+        device = subprocess.check_output(attach, text=True).strip()
+        try:
+            subprocess.run(["mount", "-o", options, device, str(self.mount)], check=True)
+        finally:  # a mounted device is detached at its unmount
+            subprocess.run(["losetup", "--detach", device], check=True)
 
     def lose_power(self) -> None:
         shut_down(self.mount)

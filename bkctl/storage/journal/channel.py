@@ -1,5 +1,6 @@
 """The journal file that is being written, and its preallocation. Source: upstream JournalChannel."""
 
+import errno
 import os
 import time
 from collections.abc import Callable
@@ -9,39 +10,28 @@ from pathlib import Path
 from bkctl.formats import journal as journal_format
 from bkctl.formats import journal_commit
 from bkctl.formats.journal_commit import Commit, CommitHeader
-from bkctl.storage.fs import NO_SPACE, Buffer, Fs, SyncFailedError
+from bkctl.storage.fs import NO_SPACE, Buffer, Fs, SyncFailedError, suppress_errno
+from bkctl.storage.journal.direct import RETRIED, SMALL_GROUP_BYTES, STEP_BYTES, DirectWriter
 from bkctl.storage.journal.settings import JournalSettings
-from bkctl.storage.journal.zeroing import ZEROED_AHEAD_BYTES, Zeroing
 from bkctl.storage.page_cache import DROPPED_BYTES
 
-# The file is preallocated by writing zeros before small groups, which need low latency, and by reserving
-# blocks before large groups, which need throughput. Write + fdatasync on ext4, on a virtual disk:
+# Small groups need low latency, and go to `direct`. Large groups need throughput, and go through the page
+# cache into reserved blocks, which is at least twice as fast as a growing file.
 #
-#                                       posix_fallocate   zeros 1 MiB ahead   plain growth
-#   one append of 1 KiB at a time, p50       271 us            210 us
-#   32 outstanding, p50 / p99            433 / 1,958       261 / 1,597
-#   200 outstanding, p50 / p99           999 / 2,244       749 / 2,058
-#   groups of 512 KiB, write + sync    820-939 MB/s       701-708 MB/s       341-416 MB/s
-#   groups of 4 MiB, write + sync  1,324-1,626 MB/s  (4 MiB: 303-495)       504-522 MB/s
-#
-# - A slow volume gets few zeros; see `zeroing`.
-# - When three bookies share a disk, writing zeros is a net loss for groups of 64 KiB and more.
-# - Writing zeros 4 MiB ahead gives the same p50 as 1 MiB, but a p99 of up to 9.8 ms.
-# - These were no faster: RWF_DSYNC, O_DIRECT, syncing two or three groups concurrently, and pausing 0.5 or 1
-#   ms between groups.
-# - Overwriting old blocks syncs in two thirds of the time, but files that become entry logs cannot be reused.
+# - These were no faster: RWF_DSYNC, direct I/O for large groups, syncing two or three groups concurrently,
+#   and pausing 0.5 or 1 ms between groups.
+# - Old files are not reused, because a replay recognizes the end of the data and a torn write by zeros.
 # - A group must not be written while the previous one is syncing, because after a power failure the older
 #   group could be incomplete.
-_ZEROED_GROUP_BYTES_MAX = 64 * 1024
-# The size of one write. Linux caches each write in a folio of its size, and a sync visits every block of a
-# dirty folio: it costs 165 us of CPU after a write of 1 MiB, and 112 us after writes of 64 KiB.
-_ZEROS = memoryview(bytes(64 << 10))
 
 # Buffers are joined if they need more than one system call, because each call may wait for the GIL. Joining
 # fewer gains nothing: passing 512 buffers of 1 KiB costs 36 us, and joining them 33 us.
 _PARTS_MAX = 1024
 
-WriteGroups = Callable[[int, int, int, int, int, bytes, int, bytes, int, bool], tuple[int, bool, int]]
+WriteGroups = Callable[
+    [int, memoryview | None, int, int, int, int, bytes, int, bytes, int, bool],
+    tuple[int, int, bool, int, int],
+]
 """The compiled `GroupQueue.write_groups`."""
 
 
@@ -71,14 +61,17 @@ class JournalChannel:
         self._reserved = self.position  # end of the preallocated space
         self._filler = journal_format.filler(settings.write_format, entry_log=settings.entry_log)
         self._cached_from = 0  # start of the part that may still be in the page cache
-        self._zeroing = Zeroing()
-        self._has_unsynced_zeros = False
+        self._direct: DirectWriter | None = None
+        self._alignment_bytes = settings.alignment_bytes
         try:
+            # Direct writes need padding, and would delay the adds that do not wait for a sync.
+            if settings.sector_bytes and self._commit_prefix and settings.sync_data:
+                with suppress_errno({errno.EINVAL}):
+                    self._direct = DirectWriter(fs, path, settings.sector_bytes)
+                    self._alignment_bytes += -self._alignment_bytes % settings.sector_bytes
             fs.write(self._fd, header, 0)
             self._reserve(1)
-            written_ns = time.monotonic_ns()
             fs.fsync(self._fd)
-            self._note_sync(written_ns)
             fs.fsync_dir(settings.directory)
         except OSError:
             self.close()
@@ -91,12 +84,21 @@ class JournalChannel:
     ) -> bool:
         """Wait for appends, and commit some groups in C. Return False if the next one needs the Python path.
 
-        That is the case for a special append, or if the file must first grow or roll. Raises SyncFailedError.
+        That is the case for a special append, or if the file must first be prepared, grow or roll. Raises
+        OSError and SyncFailedError, which are both final.
         """
-        self.position, continues, sync_errno = write_groups(
-            self._fd, self.position, min(self._reserved, file_bytes_max), group_bytes_max,
-            self._settings.alignment_bytes, *self._filler, self._commit_prefix, self._salt, may_respond,
+        direct, start = self._direct, self.position
+        fd, buffer, end = self._fd, None, self._reserved
+        if direct is not None and direct.accepts(start):
+            fd, buffer, end = direct.fd, direct.buffer, direct.prepared
+        self.position, groups, continues, write_errno, sync_errno = write_groups(
+            fd, buffer, start, min(end, file_bytes_max), group_bytes_max,
+            self._alignment_bytes, *self._filler, self._commit_prefix, self._salt, may_respond,
         )  # fmt: skip
+        if direct is not None:
+            direct.note_groups(groups, self.position - start)
+        if write_errno and write_errno not in RETRIED:
+            raise OSError(write_errno, os.strerror(write_errno))
         if sync_errno:
             raise SyncFailedError(OSError(sync_errno, os.strerror(sync_errno)))
         return continues
@@ -104,40 +106,41 @@ class JournalChannel:
     def write(self, parts: list[Buffer], size_bytes: int, *, sync: bool) -> int:
         """Append `parts`, which total `size_bytes`, with padding and a commit record, and optionally sync.
 
-        Returns the `time.monotonic_ns()` at the end of the write. Raises SyncFailedError.
+        Returns the `time.monotonic_ns()` at which the write ended, or began if it waited for the device.
+        Raises OSError and SyncFailedError.
         """
         commit = None
         if self._commit_prefix:
             end = self.position + size_bytes + len(self._commit_prefix) + journal_format.COMMIT_BYTES
-            padding = journal_format.filled(end, self._settings.alignment_bytes, *self._filler)
+            padding = journal_format.filled(end, self._alignment_bytes, *self._filler)
             zero_sectors, ids = journal_commit.summarize_group(parts, padding)
             before = self._unsynced or Commit(0, self.position, 0, 0)
             commit = Commit(end + len(padding), before.synced, before.zero_sectors + zero_sectors, ids)
             parts.append(padding + self._commit_prefix + journal_commit.pack(self._salt, commit))
             size_bytes = commit.end - self.position
         self._reserve(size_bytes)
-        if len(parts) > _PARTS_MAX:
-            parts = [b"".join(parts)]
-        if sync:
-            written_ns = self._fs.write_synced(self._fd, parts, self.position)
-            self._note_sync(written_ns)
-        else:
-            self._fs.write_all(self._fd, parts, self.position)
-            written_ns = time.monotonic_ns()
-        self.position += size_bytes
+        end, written_ns = self.position + size_bytes, None
+        if self._direct is not None:
+            self._direct.note_groups(1, size_bytes)
+            if sync:
+                written_ns = self._direct.write_synced(parts, self.position, end, self._reserved)
+        if written_ns is None:
+            written_ns = self._write_cached(parts, sync=sync)
+        self.position = end
         self._unsynced = None if sync else commit
         return written_ns
 
+    def _write_cached(self, parts: list[Buffer], *, sync: bool) -> int:
+        if len(parts) > _PARTS_MAX:
+            parts = [b"".join(parts)]
+        if sync:
+            return self._fs.write_synced(self._fd, parts, self.position)
+        self._fs.write_all(self._fd, parts, self.position)
+        return time.monotonic_ns()
+
     def sync(self) -> None:
-        began_ns = time.monotonic_ns()
         self._fs.fdatasync(self._fd)
         self._unsynced = None
-        self._note_sync(began_ns)
-
-    def _note_sync(self, began_ns: int) -> None:
-        if self._has_unsynced_zeros:
-            self._has_unsynced_zeros = False
-            self._zeroing.note_sync(began_ns / 10**9, time.monotonic())
 
     def drop_cached(self) -> None:
         """Evict synced pages from the page cache, unless this is an entry log, whose flush does that.
@@ -151,27 +154,28 @@ class JournalChannel:
             self._cached_from = self.position
 
     def close(self) -> None:
-        self._fs.close(self._fd)
+        try:
+            if self._direct is not None:
+                self._direct.close()
+        finally:
+            self._fs.close(self._fd)
 
     def _reserve(self, group_bytes: int) -> None:
         """Preallocate space for the next group. It reads as zeros, which a replay treats as the end."""
-        missing_bytes = self.position + group_bytes - self._reserved
+        end = self.position + group_bytes
+        missing_bytes = end - self._reserved
         if missing_bytes <= 0:
             return
+        size_bytes = max(self._settings.preallocate_bytes, missing_bytes)
+        if group_bytes <= SMALL_GROUP_BYTES:  # a light load takes only the space that it prepares next
+            size_bytes = min(size_bytes, missing_bytes + -end % STEP_BYTES)
         try:
-            self._extend(max(self._settings.preallocate_bytes, missing_bytes), group_bytes)
+            self._extend(size_bytes)
         except OSError as error:
             if error.errno not in NO_SPACE:
                 raise
-            self._extend(missing_bytes, group_bytes)  # there may still be space for this one group
+            self._extend(missing_bytes)  # there may still be space for this one group
 
-    def _extend(self, size_bytes: int, group_bytes: int) -> None:
-        if group_bytes <= _ZEROED_GROUP_BYTES_MAX and self._zeroing.is_affordable(time.monotonic()):
-            self._has_unsynced_zeros = True
-            end = self._reserved + min(size_bytes, ZEROED_AHEAD_BYTES)
-            for offset in range(self._reserved, end, len(_ZEROS)):
-                self._fs.write(self._fd, _ZEROS[: end - offset], offset)
-            self._reserved = end
-        else:
-            self._fs.allocate(self._fd, self._reserved, size_bytes)
-            self._reserved += size_bytes
+    def _extend(self, size_bytes: int) -> None:
+        self._fs.allocate(self._fd, self._reserved, size_bytes)
+        self._reserved += size_bytes

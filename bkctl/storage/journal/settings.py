@@ -16,6 +16,7 @@ class JournalSettings:
     size_bytes_max: int = 2048 * _MIB  # a larger file is rolled: journalMaxSizeMB
     preallocate_bytes: int = 16 * _MIB  # journalPreAllocSizeMB
     alignment_bytes: int = journal_format.SECTOR_BYTES  # a multiple of 512: journalAlignmentSize
+    sector_bytes: int = 0  # the unit of direct writes, or 0 for none: see storage.journal.direct
     backups_max: int = 5  # files that are kept before the mark: journalMaxBackups
     sync_data: bool = True  # if False, tokens complete when written: journalSyncData
     write_format: int = journal_format.VERSION_DEFAULT  # 4 to 6: journalFormatVersionToWrite

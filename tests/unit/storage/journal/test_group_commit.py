@@ -1,5 +1,6 @@
 """Group commits written in C give the same files and results as the general path."""
 
+import errno
 import os
 import queue
 from collections.abc import Iterator
@@ -64,6 +65,9 @@ def running(fs: Fs, directory: Path, **settings: Any) -> Iterator[tuple[Journal,
         {"entry_log": True, "preallocate_bytes": 2048},
         {"size_bytes_max": 4096, "preallocate_bytes": 4096},
         {"sync_data": False},
+        {"sector_bytes": 4096},
+        {"sector_bytes": 4096, "entry_log": True, "preallocate_bytes": 20_000},
+        {"sector_bytes": 512, "alignment_bytes": 1536, "size_bytes_max": 20_000},
     ],
 )
 def test_both_paths_write_the_same_files(tmp_path: Path, settings: dict[str, Any]) -> None:
@@ -110,6 +114,34 @@ def test_nothing_completes_after_a_sync_that_fails(tmp_path: Path) -> None:
         journal.append([record(1)], 1)
     assert told.completed.empty()
     assert told.failed.empty()
+
+
+class BrokenDirectFs(NativeFs):
+    """The Python path writes through the page cache, so it still works if `direct_fd` is broken."""
+
+    def open(self, path: Path, flags: int) -> int:
+        fd = super().open(path, flags)
+        if flags & os.O_DIRECT:
+            self.direct_fd = fd
+        else:
+            self.cached_fd = fd
+        return fd
+
+    def write_synced(self, fd: int, buffers: list[Any], offset: int) -> int:
+        return super().write_synced(self.cached_fd, buffers, offset)
+
+
+def test_a_failed_direct_write_is_not_repeated(tmp_path: Path) -> None:
+    """The write reports what a sync would otherwise report, and only once."""
+    disk = BrokenDirectFs()
+    with running(disk, tmp_path, sector_bytes=512) as (journal, told):
+        journal.append([record(0)], 0)
+        assert told.completed.get(timeout=WAIT_S) == 0
+        with open(os.devnull, "rb") as unwritable:
+            os.dup2(unwritable.fileno(), disk.direct_fd)
+        journal.append([record(1)], 1)
+        assert told.failed.get(timeout=WAIT_S).errno == errno.EBADF
+    assert told.completed.empty()
 
 
 def test_a_full_disk_is_awaited(tmp_path: Path) -> None:
