@@ -181,11 +181,15 @@ class BookieSettings(SecuritySettings):
     at `logSizeLimit` if it can become an entry log.
     """
     journal_preallocate_mib: int = _setting("journalPreAllocSizeMB", 16, low=1, high=1024)
-    """The step in MiB by which journal files are preallocated. It is smaller on a small disk."""
+    """The step in MiB by which journal files are preallocated. It is smaller on a small disk, and under a
+    light load.
+    """
     journal_backups_max: int = _setting("journalMaxBackups", 5, low=0)
     """The number of old journal files that are kept after they are no longer needed, if there is space."""
     journal_alignment_bytes: int = _setting("journalAlignmentSize", 512, low=512, high=1 << 20)
-    """Group commits are padded to a multiple of this many bytes. It must be a multiple of 512."""
+    """Group commits are padded to a multiple of this many bytes. It must be a multiple of 512. For direct
+    I/O, the bookie rounds it up to whole sectors of the disk.
+    """
     journal_format: int = _setting("journalFormatVersionToWrite", 6, low=4, high=6)
     """The journal format version to write. 6 is the newest format of Apache BookKeeper."""
     journal_sync: bool = _setting("journalSyncData", True)
