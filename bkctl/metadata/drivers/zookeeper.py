@@ -125,7 +125,7 @@ class ZooKeeperTree(ZooKeeperSession):
             check_path(path)
         try:
             async with running_time.Timeout(self._session_timeout_ms / 1000, self._last_progress_s):
-                nodes = await self._get_in_bulk(paths) if len(paths) >= NODES_MIN else []
+                nodes = await self._get_in_bulk(paths) if self._is_worth_multi_read(paths) else []
                 if rest := paths[len(nodes) :]:
                     with suppress(zk.KazooException):
                         return nodes + await self._get_pipelined(rest)
@@ -134,6 +134,15 @@ class ZooKeeperTree(ZooKeeperSession):
                 return nodes
         except TimeoutError as exc:
             raise self._unreachable(paths[0]) from exc
+
+    def _is_worth_multi_read(self, paths: Sequence[str]) -> bool:
+        """Return whether there are enough paths. Two suffice once the server's version is known."""
+        if len(paths) >= NODES_MIN:
+            return True
+        if len(paths) < 2 or self._client is None or self._version_check is None:
+            return False
+        peer, check = self._version_check
+        return peer is self._client.handler.peer and check.done()
 
     async def _get_in_bulk(self, paths: Sequence[str]) -> list[Node | None]:
         """Read the nodes with multi-reads until one fails, and return those that were read before."""
@@ -151,7 +160,8 @@ class ZooKeeperTree(ZooKeeperSession):
                 break
             if found is None:
                 break
-            self._multi_read_count = next_count(found, count)
+            if len(paths) >= NODES_MIN:  # a few nodes say too little about the size of others
+                self._multi_read_count = next_count(found, count)
             nodes += found
         return nodes
 

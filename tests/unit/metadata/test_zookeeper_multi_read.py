@@ -63,6 +63,20 @@ async def test_an_old_or_unknown_server_gets_single_reads(version: bytes) -> Non
         await tree.close()
 
 
+async def test_a_few_nodes_share_a_request_only_once_the_version_is_known() -> None:
+    async with fake_zookeeper(version=b"Zookeeper version: 3.9.0-abc\n", errors=[NO_NODE] * 40) as server:
+        tree = ZooKeeperTree(server.hosts, session_timeout_ms=120_000)
+        await tree.open()
+        await tree.get_many(PATHS[:2])
+        assert (server.requests, server.version_requests) == ([GET] * 2, 0)
+        await tree.get_many(PATHS)
+        server.requests.clear()
+        await tree.get_many(PATHS[:1])
+        await tree.get_many(PATHS[:2])
+        assert server.requests[:2] == [GET, MULTI_READ]
+        await tree.close()
+
+
 @pytest.mark.parametrize("version", [b"3.6.0", b"3.10.1", b"4.0.0"])
 async def test_a_rejected_multi_read_is_not_sent_again(version: bytes) -> None:
     line, errors = b"Zookeeper version: %s-abc\n" % version, [UNIMPLEMENTED] + [NO_NODE] * 40
