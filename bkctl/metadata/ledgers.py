@@ -37,7 +37,14 @@ from bkctl.errors import (
 )
 from bkctl.formats import ledger_metadata
 from bkctl.formats.layout import Layout
-from bkctl.formats.ledger_path import ManagerType, Shape, check_creatable, ledger_path, ledger_paths
+from bkctl.formats.ledger_path import (
+    HYBRID_BOUNDARY,
+    ManagerType,
+    Shape,
+    check_creatable,
+    ledger_path,
+    ledger_paths,
+)
 from bkctl.metadata.api import ANY_VERSION, ITEMS_AT_ONCE, MetadataTree, Node, Watcher
 from bkctl.metadata.flat_store import Outline
 from bkctl.metadata.retry import STORE_UNAVAILABLE, RetryPolicy
@@ -185,6 +192,8 @@ class LedgerManager:
 
     def can_exist(self, ledger_id: int) -> bool:
         """Return whether the cluster's layout has a node for this id. A bookie accepts other ids, too."""
+        if 0 <= ledger_id < HYBRID_BOUNDARY:  # in every layout
+            return True
         try:
             self._path(LedgerId(ledger_id))
         except IncorrectParameterError:

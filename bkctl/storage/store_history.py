@@ -62,7 +62,7 @@ class StoreHistory:
     def deleted(self, ledger_id: int) -> bool:
         """Return whether the bookie may have deleted this ledger because the store did not have it."""
         bounds = self._deleted
-        position = bounds.searchsorted(ledger_id)
+        position = bisect_left(bounds, ledger_id)
         return bool(position % 2 or (position < len(bounds) and bounds[position] == ledger_id))
 
     def save_record(self, record: GenerationRecord) -> None:

@@ -42,6 +42,8 @@ class Request(enum.Enum):
     REUSE = enum.auto()  # the creation of another ledger with this id
     JOIN = enum.auto()  # the check before the bookie joins an ensemble of the ledger
 
+    __hash__ = object.__hash__  # that of Enum is a Python function, and every request needs it
+
 
 class Outcome(enum.Enum):
     """What happens to a request."""
@@ -52,6 +54,8 @@ class Outcome(enum.Enum):
     FENCED = enum.auto()
     DENY = enum.auto()  # "no such ledger", on which a recovery relies
     UNKNOWN = enum.auto()
+
+    __hash__ = object.__hash__
 
 
 _TABLE = """

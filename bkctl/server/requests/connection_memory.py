@@ -258,7 +258,7 @@ class ConnectionMemory:
         return 0 if self._transport is None else self._transport.get_write_buffer_size()
 
     def _count(self) -> None:
-        unsent_bytes = self._unsent_bytes()
+        unsent_bytes = self._sent_bytes and self._unsent_bytes()
         if unsent_bytes:
             unsent_bytes = min(unsent_bytes + self._largest_bytes, self._sent_bytes)
         else:
