@@ -334,7 +334,7 @@ class BookieNode:
             nonlocal waiting
             if self.incarnation == incarnation and waiting:
                 waiting = False
-                self.run(lambda: then(verdict))
+                self.run(lambda: then({ledger_id: verdict}))
 
         def on_metadata(current: Versioned[LedgerMetadata] | None) -> None:
             respond(decide_verdict(ledger_id, None if current is None else current.value, self.bookie_id))

@@ -45,7 +45,7 @@ _LEDGERS, _CONNECTIONS = 3, 2
 _IDENTITY = identity_of(LedgerMetadata(1, 1, 1, (Segment(0, ("bookie",)),), creator_token=1, created_ms=1))
 
 
-class _Journal(Journal):
+class MemoryJournal(Journal):
     """A journal without a file or a thread."""
 
     def sync(self, bookie, seen):
@@ -58,7 +58,7 @@ class _Journal(Journal):
             bookie.release_appends()  # which a fence on the general path would hold for one iteration
 
 
-class _Transport:
+class RecordingTransport:
     """Records what a connection does to its transport and to the coalescer, for which it also stands in."""
 
     def __init__(self, bookie, seen):
@@ -127,7 +127,8 @@ class _Twin:
             )
         fs = NativeFs() if form == "compiled" else OsFs()
         self.journals = [
-            _Journal(JournalSettings(Path()), fs, completed=None, failed=None) for _ in range(plan.journals)
+            MemoryJournal(JournalSettings(Path()), fs, completed=None, failed=None)
+            for _ in range(plan.journals)
         ]
         history = SimpleNamespace(was_handed_off=self.handed_off.__contains__, deleted=lambda _id: False)
         self.bookie = bookie = Bookie(
@@ -146,7 +147,7 @@ class _Twin:
         self.connections = [self.connect() for _ in range(_CONNECTIONS)]
 
     def connect(self):
-        transport = _Transport(self.bookie, self.seen)
+        transport = RecordingTransport(self.bookie, self.seen)
         connection = Connection(
             self._requests, self._limits, self._memory, lambda _: None, RejectionLog(), coalescer=transport
         )
@@ -268,11 +269,11 @@ class _Clients:
                 return v2.ReadRequest(v2.FENCING, ledger_id, entry_id, key).encode()
             fence = pb.ReadRequest.FENCE_LEDGER
             asked = pb.ReadRequest(ledgerId=ledger_id, entryId=entry_id, masterKey=key, flag=fence)
-            return _frame_v3(pb.READ_ENTRY, readRequest=asked)
+            return frame_v3(pb.READ_ENTRY, readRequest=asked)
         if number % 2 and rng.random() < 0.05:
             lac, flag = self._next_ids[ledger_id] - 2, pb.ReadRequest.ENTRY_PIGGYBACK
             asked = pb.ReadRequest(ledgerId=ledger_id, entryId=-1, previousLAC=lac, timeOut=9999, flag=flag)
-            return _frame_v3(pb.READ_ENTRY, readRequest=asked)
+            return frame_v3(pb.READ_ENTRY, readRequest=asked)
         self._next_ids[ledger_id] += rng.random() >= self._plan.odd_share
         entry_id = self._next_ids[ledger_id]
         body = entry(ledger_id, entry_id, bytes(rng.choice((0, 30, 300, 1100))))
@@ -280,10 +281,10 @@ class _Clients:
             flags = v2.RECOVERY_ADD if rng.random() < self._plan.odd_share else 0
             return v2.AddRequest(flags, key, body).encode()
         asked = pb.AddRequest(ledgerId=ledger_id, entryId=entry_id, masterKey=key, body=body)
-        return _frame_v3(pb.ADD_ENTRY, addRequest=asked)
+        return frame_v3(pb.ADD_ENTRY, addRequest=asked)
 
 
-def _frame_v3(operation, **message):
+def frame_v3(operation, **message):
     request = v3.new_request(operation, 1)
     request.MergeFrom(pb.Request(**message))
     return v3.encode(request)

@@ -92,6 +92,11 @@ class Backpressure:
         """Return whether the queue of the ledger's journal exceeds its limit."""
         return self._journals[ledger_id % len(self._journals)].queued_bytes > self.queued_bytes_max
 
+    def has_capacity_for_all(self, ledger_id: int, size_bytes: int) -> bool:
+        """Return whether any adds of this total size fit into the write cache of the ledger's directory."""
+        directory = self._storage.directory_for(ledger_id)
+        return directory.active.load_bytes + size_bytes * _LOAD_PER_BYTE_MAX < directory.fill_limit_bytes
+
     def pause(self, peer: Pausable) -> None:
         """Pause a peer until the next `resume_writers`."""
         self.is_waiting = True

@@ -26,7 +26,7 @@ from bkctl.server.admission.backpressure import Backpressure
 from bkctl.server.admission.fence_check import AddVerdict
 from bkctl.server.admission.overwrite_check import OverwriteCheck, is_vacant
 from bkctl.server.admission.redundant_adds import RedundantAdds
-from bkctl.server.life_cycle.table import Request
+from bkctl.server.life_cycle.table import Request, Stage
 from bkctl.server.life_cycle.tracker import LifeCycles
 from bkctl.server.peer import Peer
 from bkctl.storage.directory_storage import DirectoryStorage, LedgerDescriptor
@@ -35,6 +35,7 @@ from bkctl.storage.ledger_storage import LedgerStorage
 READ_ONLY = "this bookie is read-only"
 OFFLINE = "the directory of ledger {} is offline on this bookie"
 UNRESPONSIVE = "the directory of ledger {} does not respond on this bookie"
+_ONLY_UNUSED = [Stage.UNUSED]
 
 
 class Action(enum.Enum):
@@ -97,6 +98,23 @@ def decide(bookie: BookieState, add: Add) -> Decision:
             return WriteOnReadOnlyBookieError(READ_ONLY)
         return Action.AWAIT_SPLIT if add.entry is None else Action.AWAIT_REDUNDANCY_CHECK
     return _check_capacity(bookie, add, ledger) or _check_overwrite(bookie, add, ledger) or Action.STORE
+
+
+def needs_only_verdict(bookie: BookieState, ledger_id: int) -> bool:
+    """Return whether the verdict alone decides if a normal add creates this ledger.
+
+    That holds for a new ledger on a writable directory. `decide` would return AWAIT_FENCE_CHECK without a
+    verdict, and AWAIT_OPENING with one that `accepts_all` adds.
+    """
+    if ledger_id < 0 or bookie.read_only or not bookie.storage.directory_for(ledger_id).accepts_adds:
+        return False
+    return bookie.life_cycles.stages(ledger_id) == _ONLY_UNUSED
+
+
+def accepts_all(verdict: AddVerdict, master_key: bytes) -> bool:
+    """Return whether the verdict accepts every add with this key."""
+    has_key = verdict.master_key is None or compare_digest(verdict.master_key, master_key)
+    return has_key and verdict.rejection is None
 
 
 def check_access(

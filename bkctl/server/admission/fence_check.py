@@ -28,8 +28,8 @@ Upstream makes no such check, and trusts the first master key that it receives.
 """
 
 import asyncio
-from collections.abc import Callable
-from dataclasses import dataclass
+from collections.abc import Callable, Mapping
+from typing import NamedTuple
 
 from bkctl.errors import BookKeeperError, LedgerFencedError, WriteError
 from bkctl.formats.announced_spare import is_announced
@@ -39,11 +39,10 @@ from bkctl.quorum.schedule import RoundRobinSchedule
 from bkctl.server.peer import Pausable, PausedPeers
 from bkctl.types import BookieId, BookieIndex, EntryId, LedgerId, LedgerMetadata, MetadataState
 
-_HELD_OVERHEAD_BYTES = 4096  # memory charged per held add, for its lookup and bookkeeping
+HELD_OVERHEAD_BYTES = 4096  # memory charged per held add, for its lookup and bookkeeping
 
 
-@dataclass(frozen=True, slots=True)
-class AddVerdict:
+class AddVerdict(NamedTuple):
     """The decision on which normal adds of a ledger are accepted.
 
     Attributes:
@@ -63,10 +62,8 @@ class AddVerdict:
 
     def belongs_here(self, entry_id: int) -> bool:
         """Return whether this bookie must store the entry, regardless of its sender."""
-        return any(
-            first <= entry_id < end
-            and self.schedule is not None
-            and index in self.schedule.write_set(EntryId(entry_id))
+        return self.schedule is not None and any(
+            first <= entry_id < end and index in self.schedule.write_set(EntryId(entry_id))
             for first, end, index in self.finished
         )
 
@@ -74,8 +71,8 @@ class AddVerdict:
 ACCEPT_ALL = AddVerdict()
 """The verdict that accepts all normal adds, unless the ledger is fenced or in limbo on this bookie."""
 
-VerdictCallback = Callable[[AddVerdict], None]
-"""Receives the verdict once it is known. It is called once, on the event loop."""
+VerdictCallback = Callable[[Mapping[LedgerId, AddVerdict]], None]
+"""Receives the verdicts that have just become known, on the event loop. Each request gets one verdict."""
 
 
 class FenceCheckPendingError(Exception):
@@ -105,11 +102,13 @@ def decide_verdict(ledger_id: LedgerId, metadata: LedgerMetadata | None, bookie_
         rejection = LedgerFencedError(f"ledger {ledger_id} is {metadata.state.name}")
     elif not accepts_writer(metadata, bookie_id):
         rejection = WriteError(f"{bookie_id} is not in the last ensemble of ledger {ledger_id}")
-    finished = tuple(
-        (segment.first_entry_id, end, BookieIndex(segment.ensemble.index(bookie_id)))
-        for segment, end in metadata.finished_segments()
-        if bookie_id in segment.ensemble
-    )
+    finished: tuple[tuple[int, int, BookieIndex], ...] = ()
+    if rejection is not None or len(metadata.segments) > 1:
+        finished = tuple(
+            (segment.first_entry_id, end, BookieIndex(segment.ensemble.index(bookie_id)))
+            for segment, end in metadata.finished_segments()
+            if bookie_id in segment.ensemble
+        )
     schedule = RoundRobinSchedule.of(metadata) if finished else None
     key = None if metadata.password is None else master_key(metadata.password)
     return AddVerdict(
@@ -128,8 +127,8 @@ def _first_entry_id(metadata: LedgerMetadata, bookie_id: BookieId) -> int | None
 class FenceCheck:
     """Holds adds while their ledger's metadata is being read. `ask` starts that read.
 
-    A verdict is not cached, because the metadata may change. It is valid only while the adds that waited for
-    it are being processed.
+    The verdicts that become known together form one *release*, which processes the adds that waited for them.
+    A verdict is valid only until the end of its release, because the metadata may change.
 
     A ledger for which `waits_briefly` is false gets only half of the memory, so that it cannot block the
     others during an outage.
@@ -149,46 +148,64 @@ class FenceCheck:
         self._held: dict[LedgerId, list[tuple[int, Callable[[], None]]]] = {}  # (size, retry) of each add
         self._paused = PausedPeers("adds of unchecked ledgers")
         self._watched: dict[LedgerId, asyncio.Event] = {}
-        self._valid: tuple[LedgerId, AddVerdict] | None = None
+        self._valid: dict[int, AddVerdict] = {}
+        self._finish: Callable[[], None] | None = None
+
+    @property
+    def free_bytes(self) -> int:
+        """The memory that adds of any ledger may still take. Each `hold` also takes HELD_OVERHEAD_BYTES."""
+        return self._held_bytes_max // 2 - self._held_bytes
 
     def has_verdict(self, ledger_id: int) -> bool:
-        """Return whether the held adds of this ledger are being processed."""
-        return self._valid is not None and self._valid[0] == ledger_id
+        """Return whether the release that is in progress has reached this ledger."""
+        return ledger_id in self._valid
 
     def check(self, ledger_id: LedgerId) -> AddVerdict:
         """Return the current verdict. Raises FenceCheckPendingError if the add must be held."""
-        if self._valid is None or self._valid[0] != ledger_id:
+        if ledger_id not in self._valid:
             raise FenceCheckPendingError(ledger_id)
-        return self._valid[1]
+        return self._valid[ledger_id]
 
     def hold(self, peer: Pausable, ledger_id: LedgerId, size: int, again: Callable[[], None]) -> bool:
         """Call `again` once the verdict is known. If too much is held, pause the peer and return False."""
-        charged_bytes = size + _HELD_OVERHEAD_BYTES
-        bytes_max = self._held_bytes_max if self._waits_briefly(ledger_id) else self._held_bytes_max // 2
-        if self._held_bytes + charged_bytes > bytes_max and self._held_bytes:
+        charged_bytes = size + HELD_OVERHEAD_BYTES
+        total_bytes, bytes_max = self._held_bytes + charged_bytes, self._held_bytes_max
+        fits = total_bytes <= bytes_max // 2 or (total_bytes <= bytes_max and self._waits_briefly(ledger_id))
+        if self._held_bytes and not fits:
             self._paused.pause(peer)
             return False
-        self._held_bytes += charged_bytes
+        self._held_bytes = total_bytes
         held = self._held.setdefault(ledger_id, [])
         held.append((charged_bytes, again))
         if len(held) == 1:
-            self._lookup(ledger_id, lambda verdict: self._process_held(ledger_id, verdict))
+            self._lookup(ledger_id, self._release)
         return True
 
     def watch_held(self, ledger_id: LedgerId) -> asyncio.Event | None:
         """Return an event that is set when the ledger's held adds are processed, or None if it has none."""
         return self._watched.setdefault(ledger_id, asyncio.Event()) if ledger_id in self._held else None
 
-    def _process_held(self, ledger_id: LedgerId, verdict: AddVerdict) -> None:
-        held = self._held.pop(ledger_id)
-        if (processed := self._watched.pop(ledger_id, None)) is not None:
-            processed.set()  # its waiters run after this call
-        self._held_bytes -= sum(charged_bytes for charged_bytes, _ in held)
-        self._valid = (ledger_id, verdict)
+    def finish_with(self, finish: Callable[[], None]) -> None:
+        """Call `finish` as the last step of the release that is in progress."""
+        assert self._finish is None
+        self._finish = finish
+
+    def _release(self, verdicts: Mapping[LedgerId, AddVerdict]) -> None:
         try:
-            for _, again in held:
-                again()
+            for ledger_id, verdict in verdicts.items():
+                held = self._held.pop(ledger_id)
+                if (processed := self._watched.pop(ledger_id, None)) is not None:
+                    processed.set()  # its waiters run after this call
+                self._valid[ledger_id] = verdict
+                for charged_bytes, again in held:
+                    self._held_bytes -= charged_bytes
+                    again()
         finally:
-            self._valid = None
-        # If every paused peer tried again after each verdict, the work would be quadratic.
+            finish, self._finish = self._finish, None
+            try:
+                if finish is not None:
+                    finish()
+            finally:
+                self._valid.clear()
+        # If every paused peer tried again after each release, the work would be quadratic.
         self._paused.resume_while(lambda: self._held_bytes <= self._held_bytes_max * 7 // 8)

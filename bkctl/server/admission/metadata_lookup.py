@@ -7,10 +7,10 @@ responds, and the client's timeout decides. `fence_lookup` and `denial_check` ha
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 from functools import partial
-from itertools import batched
+from itertools import batched, chain
 from typing import NamedTuple
 
 from bkctl.errors import BkctlError, IncorrectParameterError
@@ -22,9 +22,10 @@ from bkctl.types import LedgerId, LedgerMetadata
 
 log = logging.getLogger(__name__)
 
-_OVERDUE_S = 0.25
+OVERDUE_S = 0.25
 _OVERDUE_AGAIN_S = 5.0
 _BATCH_LEDGERS = 1000
+_RESULTS_AT_ONCE = 64  # each may release requests, which take the event loop's time
 _NEXT_BATCH_S = 0.05  # maximum wait for one batch, while the next one accumulates
 _RETRY_S = 0.25
 _WARNING_INTERVAL_S = 60.0
@@ -45,12 +46,23 @@ _Batch = dict[LedgerId, list[_Request]]
 class MetadataLookup:
     """Reads the metadata of ledgers on the event loop. Its callers limit the memory of waiting requests.
 
-    With `needs_no_sync`, it saves a round trip for the results that are valid even from a lagging server.
+    Args:
+        needs_no_sync: Selects the results that are valid even from a lagging server. They save a round trip.
+        at_once: How many ledgers get their results in one iteration of the event loop.
+        after_results: Is called after the callbacks of such an iteration, before anything else runs.
     """
 
     def __init__(
-        self, store: MetadataStore, spawn: Spawn, needs_no_sync: Callable[[Found], bool] | None = None
+        self,
+        store: MetadataStore,
+        spawn: Spawn,
+        needs_no_sync: Callable[[Found], bool] | None = None,
+        *,
+        at_once: int = _RESULTS_AT_ONCE,
+        after_results: Callable[[], None] = lambda: None,
     ) -> None:
+        self._at_once = at_once
+        self._after_results = after_results
         self._needs_no_sync = needs_no_sync
         self._store = store
         self._spawn = spawn
@@ -77,14 +89,15 @@ class MetadataLookup:
     async def _complete(self, batch: _Batch) -> None:
         """Complete all requests of the batch, and remove them from it."""
         reading = self._spawn(self._read_with_retries(batch))
-        waited_s = _OVERDUE_S
-        await asyncio.wait([reading], timeout=_OVERDUE_S)
+        waited_s = OVERDUE_S
+        await asyncio.wait([reading], timeout=OVERDUE_S)
         while not reading.done():
             _notify_overdue(batch, waited_s)
+            self._after_results()
             if not batch:
                 reading.cancel()
                 return
-            if waited_s > _OVERDUE_S:
+            if waited_s > OVERDUE_S:
                 self._warn(next(iter(batch)))
             waited_s += _OVERDUE_AGAIN_S
             await asyncio.wait([reading], timeout=_OVERDUE_AGAIN_S)
@@ -96,15 +109,16 @@ class MetadataLookup:
             log.warning("requests are waiting for the metadata store, such as one for ledger %d", ledger_id)
 
     async def _read_with_retries(self, batch: _Batch) -> None:
-        for ledger_id in [*batch]:
-            if not self._store.ledgers.can_exist(ledger_id):
-                _deliver(batch, ledger_id, IncorrectParameterError(f"no ledger can have the id {ledger_id}"))
+        can_exist = self._store.ledgers.can_exist
+        if invalid := [each for each in batch if not can_exist(each)]:
+            errors = (IncorrectParameterError(f"no ledger can have the id {each}") for each in invalid)
+            self._deliver(batch, zip(invalid, errors, strict=True))
         if self._needs_no_sync is not None:
             with suppress(BkctlError):  # the loop retries
-                await _deliver_all(batch, await self._fetch([*batch]), self._needs_no_sync)
+                await self._deliver_all(batch, await self._fetch([*batch]), self._needs_no_sync)
         while batch:
             try:
-                await _deliver_all(batch, await self._fetch_synced([*batch]))
+                await self._deliver_all(batch, await self._fetch_synced([*batch]))
             except BkctlError as error:
                 log.debug("cannot read ledger metadata for waiting requests, retrying: %s", error)
                 if not isinstance(error, STORE_UNAVAILABLE):
@@ -115,7 +129,7 @@ class MetadataLookup:
         """Read each ledger alone, so that one node that denies access does not delay the others."""
         for ledger_id in [*batch]:
             with suppress(BkctlError):
-                await _deliver_all(batch, await self._fetch_synced([ledger_id]))
+                await self._deliver_all(batch, await self._fetch_synced([ledger_id]))
 
     def _fetch_synced(self, ledger_ids: list[LedgerId]) -> Awaitable[list[list[LedgerResult]]]:
         """Send a sync ahead of the read, because the connected server may lag behind."""
@@ -124,21 +138,21 @@ class MetadataLookup:
     async def _fetch(self, ledger_ids: list[LedgerId]) -> list[list[LedgerResult]]:
         return [group async for group in self._store.ledgers.read_many(ledger_ids)]
 
+    async def _deliver_all(
+        self, batch: _Batch, groups: list[list[LedgerResult]], is_valid: Callable[[Found], bool] | None = None
+    ) -> None:
+        for number, results in enumerate(batched(chain.from_iterable(groups), self._at_once)):
+            if number:
+                await asyncio.sleep(0)
+            self._deliver(batch, [each for each in results if is_valid is None or is_valid(each[1])])
 
-async def _deliver_all(
-    batch: _Batch, groups: list[list[LedgerResult]], is_valid: Callable[[Found], bool] | None = None
-) -> None:
-    for number, group in enumerate(groups):
-        if number:
-            await asyncio.sleep(0)  # each result may release requests, which take the event loop's time
-        for ledger_id, found in group:
-            if is_valid is None or is_valid(found):
-                _deliver(batch, ledger_id, found)
-
-
-def _deliver(batch: _Batch, ledger_id: LedgerId, found: Found) -> None:
-    for request in batch.pop(ledger_id, ()):
-        request.on_found(found)
+    def _deliver(self, batch: _Batch, results: Iterable[tuple[LedgerId, Found]]) -> None:
+        try:
+            for ledger_id, found in results:
+                for request in batch.pop(ledger_id, ()):
+                    request.on_found(found)
+        finally:
+            self._after_results()
 
 
 def _notify_overdue(batch: _Batch, waited_s: float) -> None:

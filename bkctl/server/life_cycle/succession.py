@@ -149,7 +149,7 @@ class Successions:
 
     def admit(self, request: Request, ledger_id: LedgerId, found: Found, then: Completion) -> None:
         """Call `then` once an add or a fence cannot meet an earlier ledger. That is usually at once."""
-        if isinstance(found, LedgerMetadata) and self._has_predecessor(request, ledger_id, found):
+        if self.has_predecessor(request, ledger_id, found):
             self._queue.put(_Waiting(ledger_id, request, then))
         else:
             then(None)
@@ -177,13 +177,16 @@ class Successions:
             raise DataUnknownError(f"ledger {ledger_id}: {stage.value}")
         return IdState.UNUSED if stage is Stage.UNUSED else _ID_STATES[outcome]
 
-    def _has_predecessor(self, request: Request, ledger_id: LedgerId, metadata: LedgerMetadata) -> bool:
+    def has_predecessor(self, request: Request, ledger_id: LedgerId, found: Found) -> bool:
+        """Return whether `admit` would delay the request, because it could meet an earlier ledger."""
+        if not isinstance(found, LedgerMetadata):
+            return False
         ledger = self._bookie.storage.ledger(ledger_id)
         if ledger is None:
             return self._bookie.life_cycles.outcome(request, ledger_id) is Outcome.PURGE
-        if request is Request.ADD and ledger.fenced and not metadata.closed:
+        if request is Request.ADD and ledger.fenced and not found.closed:
             return False  # the add is rejected, so an undo can still restore the earlier ledger
-        return self._owner(ledger, metadata) is not Owner.CURRENT
+        return self._owner(ledger, found) is not Owner.CURRENT
 
     async def _serve_batch(self, batch: list[_Waiting]) -> None:
         """Serve all waiting ledgers together, because each batch writes to the store and the disks."""

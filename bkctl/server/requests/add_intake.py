@@ -17,7 +17,9 @@ from bkctl.server.requests.read_peer import ReadPeer
 from bkctl.storage.directory_storage import LedgerDescriptor
 from bkctl.wire.add_run import first_add
 
-_V2_PLAIN_ADD = b"\x02\x01\x00\x00"  # the packet header: version, opcode and no flags
+# What follows the length in the frame of a plain add. For version 3, `first_add` checks the rest.
+V2_PLAIN_START = b"\x02\x01\x00\x00"  # the packet header: version, opcode and no flags
+V3_START = bytes([V3_FIRST_BYTE])
 
 
 class AddingPeer(ReadPeer, Protocol):
@@ -51,7 +53,7 @@ def receive_adds(bookie: Bookie, buffer: bytearray, peer: AddingPeer, size_bytes
 
 def _first_ledger(bookie: Bookie, buffer: bytearray, end: int, *, version2: bool) -> LedgerDescriptor | None:
     """Return the ledger of the first frame, if that is a complete, plain add that needs no decision."""
-    start = _V2_PLAIN_ADD if version2 else bytes([V3_FIRST_BYTE])
+    start = V2_PLAIN_START if version2 else V3_START
     if not buffer.startswith(start, LENGTH_BYTES) or LENGTH_BYTES + LENGTH.unpack_from(buffer)[0] > end:
         return None
     first = first_add(buffer, 0)

@@ -146,7 +146,7 @@ class Scenario:
     def fill_cache(self):
         self.directory.active.used = self.directory.active.capacity
 
-    def read_metadata(self, _ledger_id, then):
+    def read_metadata(self, ledger_id, then):
         c = self.case
         rejection = {"closed": LedgerFencedError("closed"), "elsewhere": WriteError("elsewhere")}.get(
             c.verdict
@@ -155,7 +155,7 @@ class Scenario:
         if c.verdict == "pending":
             self.outcome = "awaits metadata"
         else:
-            then(AddVerdict(rejection, ((0, 100, 0),) if c.belongs_here else (), SCHEDULE, key))
+            then({ledger_id: AddVerdict(rejection, ((0, 100, 0),) if c.belongs_here else (), SCHEDULE, key)})
 
     def read_disk(self, _directory, _load, then):
         self.disk_reads.append(then)

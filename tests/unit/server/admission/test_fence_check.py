@@ -25,9 +25,9 @@ from bkctl.metadata.drivers.memory import MemoryStore
 from bkctl.metadata.store import MetadataStore
 from bkctl.server.admission.fence_check import (
     ACCEPT_ALL,
-    AddVerdict,
     FenceCheck,
     FenceCheckPendingError,
+    VerdictCallback,
     decide_verdict,
 )
 from bkctl.server.integrity.preboot_check import LossAction, apply_loss_action
@@ -609,13 +609,13 @@ class _Peer:
 
 
 def test_a_peer_is_paused_when_the_held_adds_reach_their_byte_limit() -> None:
-    asked: dict[int, Callable[[AddVerdict], None]] = {}
+    asked: dict[int, VerdictCallback] = {}
     adds = FenceCheck(asked.__setitem__, held_bytes_max=100)
     peer, taken = _Peer(), []
     assert adds.hold(peer, LedgerId(7), 90, lambda: taken.append(90))
     assert not adds.hold(peer, LedgerId(7), 20, lambda: taken.append(20))
     assert peer.paused
-    asked.pop(7)(ACCEPT_ALL)
+    asked.pop(7)({7: ACCEPT_ALL})
     assert (taken, peer.paused) == ([90], set())
     assert adds.hold(peer, LedgerId(8), 1000, lambda: taken.append(1000)), "a single frame always fits"
 
@@ -631,13 +631,14 @@ def test_a_verdict_resumes_only_the_peers_that_fit() -> None:
     for writer in [Writer() for _ in range(100)]:
         writer.resume("")
     while asked:
-        asked.popitem()[1](ACCEPT_ALL)
+        ledger_id, then = asked.popitem()
+        then({ledger_id: ACCEPT_ALL})
     assert sum(attempts) == 100
     assert len(attempts) <= 200
 
 
 def test_a_verdict_applies_only_to_the_held_adds_of_its_own_ledger() -> None:
-    asked: dict[int, Callable[[AddVerdict], None]] = {}
+    asked: dict[int, VerdictCallback] = {}
     adds = FenceCheck(asked.__setitem__, held_bytes_max=100)
 
     def again() -> None:
@@ -646,7 +647,7 @@ def test_a_verdict_applies_only_to_the_held_adds_of_its_own_ledger() -> None:
             adds.check(LedgerId(8))
 
     adds.hold(_Peer(), LedgerId(7), 1, again)
-    asked[7](ACCEPT_ALL)
+    asked[7]({7: ACCEPT_ALL})
     with pytest.raises(FenceCheckPendingError):
         adds.check(LedgerId(7))
 
