@@ -6,7 +6,7 @@ this module takes 30 ms because of the protobuf runtime.
 Source: upstream BookkeeperProtocol, PacketProcessorBaseV3.
 """
 
-from typing import Any
+from typing import Any, cast
 
 from google.protobuf.message import DecodeError
 
@@ -189,10 +189,14 @@ class AddResponseEncoder:
         return encode(self._response)
 
 
-def encode_poll_response(txn_id: int, **fields: Any) -> bytes:
-    """Return the frame of a successful read with these fields, without needing the decoded request."""
+def encode_read_response(txn_id: int, status: int, **fields: Any) -> bytes:
+    """Return the frame of a read's response with these fields, at half the cost of `encode_response`.
+
+    `status` is a `ResultCode.status`.
+    """
     header = {"version": pb.VERSION_THREE, "operation": pb.READ_ENTRY, "txnId": txn_id}
-    return encode(pb.Response(header=header, status=pb.EOK, readResponse={"status": pb.EOK, **fields}))
+    fields["status"] = status
+    return encode(pb.Response(header=header, status=cast("pb.StatusCode", status), readResponse=fields))
 
 
 def rejected_add(body: bytes, code: ResultCode) -> bytes:

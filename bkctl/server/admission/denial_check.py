@@ -67,6 +67,15 @@ class DenialCheck:
                 asyncio.get_running_loop().call_later(_RECENT_S, self._recent.clear)
             self._recent[ledger_id] = found
 
+    def check_now(
+        self, peer: object, ledger_id: LedgerId, entry_id: int, denial: BookKeeperError
+    ) -> BookKeeperError | None:
+        """Return the result of `check` if the recovery's fence has read the metadata, and otherwise None."""
+        found = self._recent.get(ledger_id)
+        if found is None or entry_id < 0:  # each recovery begins with that read, which gets its own lookup
+            return None
+        return self._error(peer, ledger_id, entry_id, denial, found, just_deleted=False)
+
     def check(
         self,
         peer: object,
@@ -77,21 +86,32 @@ class DenialCheck:
         *,
         just_deleted: bool,
     ) -> None:
-        """Call `then` once, with `denial` if the entry may be denied to `peer`."""
+        """Read the metadata, and call `then` once, with `denial` if the entry may be denied to `peer`."""
 
         def on_found(found: Found) -> None:
-            reason = self._objection(found, entry_id, just_deleted=just_deleted)
-            if reason is None:
-                then(denial)
-                return
-            text = f"ledger {ledger_id} entry {entry_id}: {reason}"
-            self._log.record(reason, peer, text)
-            then(DataUnknownError(text))
+            if entry_id < 0:
+                self.note_metadata(ledger_id, found)
+            then(self._error(peer, ledger_id, entry_id, denial, found, just_deleted=just_deleted))
 
-        if ledger_id in self._recent:
-            on_found(self._recent[ledger_id])
-            return
+        self._recent.pop(ledger_id, None)
         self._lookup.request(ledger_id, on_found, partial(_decide_without_store, entry_id, denial, then))
+
+    def _error(
+        self,
+        peer: object,
+        ledger_id: LedgerId,
+        entry_id: int,
+        denial: BookKeeperError,
+        found: Found,
+        *,
+        just_deleted: bool,
+    ) -> BookKeeperError:
+        reason = self._objection(found, entry_id, just_deleted=just_deleted)
+        if reason is None:
+            return denial
+        text = f"ledger {ledger_id} entry {entry_id}: {reason}"
+        self._log.record(reason, peer, text)
+        return DataUnknownError(text)
 
     def _objection(self, found: Found, entry_id: int, *, just_deleted: bool) -> str | None:
         """Return why the entry must not be denied, or None."""

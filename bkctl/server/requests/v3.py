@@ -126,12 +126,14 @@ class RequestProcessorV3:
         if LAC_HEADER.unpack_from(body) != (add.ledgerId, add.entryId):
             raise IncorrectParameterError("the ids of the request are not those of the entry")
         _check_key(add.masterKey)
+        if recovery := add.HasField("flag") and add.flag == pb.AddRequest.RECOVERY_ADD:
+            self._reads.recovery_group.join_add()
         return self._bookie.add_entry(
             peer,
             add.masterKey,
             body,
             self._add_response.encode(request.header.txnId, ResultCode.EOK.status, add.ledgerId, add.entryId),
-            recovery=add.HasField("flag") and add.flag == pb.AddRequest.RECOVERY_ADD,
+            recovery=recovery,
             high_priority=request.header.priority > 0,
             deferred_sync=bool(add.writeFlags & v3.DEFERRED_SYNC),
         )
@@ -178,17 +180,17 @@ class RequestProcessorV3:
         read = request.readRequest
         if not read.HasField("masterKey"):
             raise UnauthorizedAccessError("fencing needs the ledger's master key")
-        _check_key(read.masterKey)
+        _check_key(master_key := read.masterKey)
+        ledger_id, entry_id = read.ledgerId, read.entryId
+        encode = partial(v3.encode_read_response, request.header.txnId, ledgerId=ledger_id, entryId=entry_id)
 
         def respond(result: bytes | BookKeeperError) -> None:
             if isinstance(result, bytes):
-                peer.send_soon(v3.encode_response(request, ResultCode.EOK, body=result))
+                peer.send_soon(encode(pb.EOK, body=result))
             else:
-                peer.send_soon(v3.encode_response(request, code_of_error(result)))
+                peer.send_soon(encode(code_of_error(result).status))
 
-        self._reads.fencing_read(
-            peer, read.ledgerId, read.entryId, read.masterKey, respond, read.ledgerIdentity
-        )
+        self._reads.fencing_read(peer, ledger_id, entry_id, master_key, respond, read.ledgerIdentity)
 
     def long_poll(self, peer: ReadPeer, poll: PollRequest, *, waits: bool = True) -> None:
         """Wait for a LAC above `previous_lac`, a fence or the timeout; then read."""
@@ -210,7 +212,10 @@ class RequestProcessorV3:
         update = {"lacUpdateTimestamp": int(time.time() * 1000)} if advanced else {}
         cached = self._cached_poll_result(poll) if poll.wants_entry and peer.reads else None
         if cached is not None and peer.account.has_capacity(len(cached["body"])):
-            peer.send_now(v3.encode_poll_response(poll.txn_id, ledgerId=poll.ledger_id, **cached, **update))
+            response = v3.encode_read_response(
+                poll.txn_id, pb.EOK, ledgerId=poll.ledger_id, **cached, **update
+            )
+            peer.send_now(response)
             return None
         request = v3.decode_request(poll.body)
         return self._respond_with(peer, request, partial(self._polled_or_expired, peer), **update)

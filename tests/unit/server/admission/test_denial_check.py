@@ -140,6 +140,18 @@ async def test_a_replaced_bookie_does_not_rely_on_the_ensemble_of_the_first_add(
         assert await outcomes(server, 10) == {UNKNOWN}
 
 
+async def test_the_denials_of_an_empty_ledger_share_the_lookup_of_their_own_recovery(tmp_path):
+    async with bookie_with(tmp_path, in_recovery([ME])) as server:
+        wire = await Wire.to(server)
+        assert (await wire.ask(fence(7))).rc == ResultCode.ENOENTRY.rc
+        server.store.tree.suspend()
+        wire.send(fence(7, 0).encode())
+        assert v2.decode_response(await wire.frame(1)).rc == ResultCode.ENOENTRY.rc
+        server.store.tree.resume()
+        await server.store.ledgers.write(7, in_recovery(["a"]), 0)
+        assert [(await wire.ask(fence(7, each))).rc for each in (-1, 0)] == [ResultCode.EIO.rc] * 2
+
+
 def batch_fence(ledger_id, entry_id):
     return v2.BatchReadRequest(v2.FENCING, ledger_id, entry_id, 1, 10, 1000, KEY)
 
@@ -193,7 +205,7 @@ async def test_the_fences_of_a_mass_failover_share_journal_wakeups_and_socket_wr
             wire.send(b"".join(fence(ledger_id).encode() for ledger_id in range(320)))
             responses = [v2.decode_response(await wire.frame()) for _ in range(320)]
         assert {response.ledger_id for response in responses} == set(range(320))
-        assert 0 < wake_journal.call_count <= 20
+        assert wake_journal.call_count == 5
         assert 0 < write.call_count <= 20
 
 
