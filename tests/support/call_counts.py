@@ -5,10 +5,12 @@ import threading
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 
 import bkctl
 
+IN_JOURNAL = "journal: "
 _PACKAGE = str(Path(bkctl.__file__).parent)
 
 
@@ -16,19 +18,21 @@ _PACKAGE = str(Path(bkctl.__file__).parent)
 def counted_calls() -> Iterator[Counter[str]]:
     """Yield the calls so far, by qualified name. It covers this thread, and journals that start meanwhile.
 
-    A generator or a coroutine counts each time that it is resumed.
+    The names of a journal's calls begin with IN_JOURNAL. A generator or a coroutine counts each time that it
+    is resumed.
     """
     calls: Counter[str] = Counter()
 
-    def note(frame, event, _argument):
+    def note(prefix, frame, event, _argument):
         if event == "call" and frame.f_code.co_filename.startswith(_PACKAGE):
-            calls[frame.f_code.co_qualname] += 1
+            calls[prefix + frame.f_code.co_qualname] += 1
 
     def begin(*_):
-        sys.setprofile(note if threading.current_thread().name.startswith("journal") else None)
+        is_journal = threading.current_thread().name.startswith("journal")
+        sys.setprofile(partial(note, IN_JOURNAL) if is_journal else None)
 
     threading.setprofile(begin)
-    sys.setprofile(note)
+    sys.setprofile(partial(note, ""))
     try:
         yield calls
     finally:

@@ -3,13 +3,18 @@
 A budget may only fall. If a change exceeds one, the failure lists the calls.
 
 The bookie runs as in production, on uvloop with the C extension. Its background work comes and goes, so only
-the calls that occur in each of several repetitions count.
+the calls that occur in each of several repetitions count. Nothing else may depend on a race:
+
+- The metadata store responds only after the journal has synced the fences, which is the costlier order.
+- The count includes the tasks that end after the response.
+- The calls of a journal's thread depend on when it wakes, so they count only where it must make none, and in
+  bursts, which it handles as a whole.
 """
 
 import asyncio
 from collections import Counter
 from dataclasses import replace
-from functools import reduce
+from functools import partial, reduce
 from itertools import count
 from operator import and_
 
@@ -19,9 +24,12 @@ import uvloop
 from bkctl.formats import request_v2 as v2
 from bkctl.formats.pb import wire_pb2 as pb
 from bkctl.native import extension
+from bkctl.server.admission import metadata_lookup
+from bkctl.server.directories.labels import LabelWriter
+from bkctl.server.store_guard import StoreGuard
 from bkctl.storage.fs import NativeFs
 from bkctl.types import LedgerMetadata, MetadataState, Segment
-from tests.support.call_counts import counted_calls
+from tests.support.call_counts import IN_JOURNAL, counted_calls
 from tests.support.embedded_bookie import KEY, Wire, entry, running_bookie
 
 pytestmark = [
@@ -30,17 +38,26 @@ pytestmark = [
 ]
 
 REPETITIONS = 15
+BURST_LEDGERS, BURST_REPETITIONS = 128, 3
 
-# The calls and the hand-overs, in protocol versions 2 and 3. Where the journal and the metadata store work at
-# the same time, the number of calls depends by about 2 % on which of them finishes first.
+# The calls and the hand-overs, in protocol versions 2 and 3.
 BUDGETS = {
     "lone_add": {2: (0, 1), 3: (0, 1)},
-    "first_add": {2: (312, 1), 3: (326, 1)},
+    "first_add": {2: (258, 1), 3: (262, 1)},
     "cached_read": {2: (7, 0), 3: (7, 0)},
     "miss": {2: (49, 2), 3: (49, 2)},
-    "long_poll": {3: (66, 1)},
-    "fence": {2: (230, 2), 3: (230, 2)},
-    "recovery": {2: (462, 3), 3: (467, 3)},
+    "long_poll": {3: (63, 1)},
+    "fence": {2: (192, 2), 3: (190, 2)},
+    "recovery": {2: (415, 3), 3: (392, 3)},
+    "polled_add": {3: (1, 1)},  # last, because its polls keep waiting
+}
+
+# The calls for each ledger, and the group commits of the whole burst. A burst lasts so long that background
+# work may fall into every repetition, for which each budget has a few calls to spare.
+BURST_BUDGETS = {
+    "first_add": {2: (108, 1), 3: (108, 1)},
+    "fence": {2: (127, 2), 3: (128, 2)},
+    "recovery": {2: (318, 4), 3: (299, 4)},
 }
 
 
@@ -60,17 +77,26 @@ class Client:
             await self.add(ledger_id, entry_id)
         return ledger_id
 
-    async def ledger_in_recovery(self):
-        ledgers, ledger_id = self.server.store.ledgers, await self.written_ledger()
-        found = await ledgers.read(ledger_id)
-        await ledgers.write(ledger_id, replace(found.value, state=MetadataState.IN_RECOVERY), found.version)
-        return ledger_id
+    async def ledgers_in_recovery(self, number):
+        ledgers, ledger_ids = self.server.store.ledgers, [await self.new_ledger() for _ in range(number)]
+        await self.exchange(*(self.add_frame(each, 0) for each in ledger_ids))
+        for each in ledger_ids:
+            found = await ledgers.read(each)
+            await ledgers.write(each, replace(found.value, state=MetadataState.IN_RECOVERY), found.version)
+        return ledger_ids
 
-    async def exchange(self, frame, *, succeeds=True):
-        self.wire.send(frame)
-        response = await self.wire.frame()
-        code = int.from_bytes(response[4:8]) if self.version == 2 else pb.Response.FromString(response).status
-        assert (code == 0) == succeeds
+    async def exchange(self, *frames, succeeds=True):
+        self.wire.send(b"".join(frames))
+        for _ in frames:
+            body = await self.wire.frame()
+            code = int.from_bytes(body[4:8]) if self.version == 2 else pb.Response.FromString(body).status
+            assert (code == 0) == succeeds
+
+    async def begin_poll(self, ledger_id, previous_lac):
+        asked = {"previousLAC": previous_lac, "timeOut": 60_000, "flag": pb.ReadRequest.ENTRY_PIGGYBACK}
+        self.wire.send(self.read_frame(ledger_id, -1, **asked))
+        while ledger_id not in self.server.bookie.lac_waiters.by_ledger:
+            await asyncio.sleep(0)
 
     def add_frame(self, ledger_id, entry_id, *, recovery=False):
         body = entry(ledger_id, entry_id)
@@ -94,15 +120,25 @@ class Client:
     async def add(self, ledger_id, entry_id, **named):
         await self.exchange(self.add_frame(ledger_id, entry_id, **named))
 
+    async def fencing_reads(self, ledger_ids, entry_id, **named):
+        await self.exchange(*(self.read_frame(each, entry_id, fences=True) for each in ledger_ids), **named)
+
     async def lone_add(self):
         ledger_id = await self.written_ledger(2)
         yield
         await self.add(ledger_id, 2)
 
-    async def first_add(self):
-        ledger_id = await self.new_ledger()
+    async def polled_add(self):
+        """An add stays on the compiled path while a poll waits, which this one does not wake."""
+        ledger_id = await self.written_ledger(2)
+        await self.begin_poll(ledger_id, 5)
         yield
-        await self.add(ledger_id, 0)
+        await self.add(ledger_id, 2)
+
+    async def first_add(self, ledgers=1):
+        ledger_ids = [await self.new_ledger() for _ in range(ledgers)]
+        yield
+        await self.exchange(*(self.add_frame(each, 0) for each in ledger_ids))
 
     async def cached_read(self):
         ledger_id = await self.written_ledger()
@@ -117,27 +153,24 @@ class Client:
 
     async def long_poll(self):
         """This includes the add that wakes the poll."""
-        ledger_id, waiters = await self.written_ledger(2), self.server.bookie.lac_waiters
+        ledger_id = await self.written_ledger(2)
         yield
-        asked = {"previousLAC": 0, "timeOut": 60_000, "flag": pb.ReadRequest.ENTRY_PIGGYBACK}
-        self.wire.send(self.read_frame(ledger_id, -1, **asked))
-        while not waiters.by_ledger:
-            await asyncio.sleep(0)
+        await self.begin_poll(ledger_id, 0)
         await self.add(ledger_id, 2)
         await self.exchange(b"")
 
-    async def fence(self):
-        ledger_id = await self.ledger_in_recovery()
+    async def fence(self, ledgers=1):
+        ledger_ids = await self.ledgers_in_recovery(ledgers)
         yield
-        await self.exchange(self.read_frame(ledger_id, -1, fences=True))
+        await self.fencing_reads(ledger_ids, -1)
 
-    async def recovery(self):
-        ledger_id = await self.ledger_in_recovery()
+    async def recovery(self, ledgers=1):
+        ledger_ids = await self.ledgers_in_recovery(ledgers)
         yield
-        await self.exchange(self.read_frame(ledger_id, -1, fences=True))
-        await self.exchange(self.read_frame(ledger_id, 0, fences=True))
-        await self.add(ledger_id, 0, recovery=True)
-        await self.exchange(self.read_frame(ledger_id, 1, fences=True), succeeds=False)
+        await self.fencing_reads(ledger_ids, -1)
+        await self.fencing_reads(ledger_ids, 0)
+        await self.exchange(*(self.add_frame(each, 0, recovery=True) for each in ledger_ids))
+        await self.fencing_reads(ledger_ids, 1, succeeds=False)
 
 
 def frame_v2(header, body):
@@ -153,36 +186,95 @@ def frame_v3(operation, is_urgent, **message):
     return len(body).to_bytes(4) + body
 
 
-async def cheapest(client, kind, calls):
-    """Return the calls that all repetitions make, by name, and the fewest hand-overs."""
-    found, journal = [], client.server.journals[0]
-    for _ in range(REPETITIONS):
-        steps = getattr(client, kind)()
-        await anext(steps)
-        for _ in range(20):  # until the preparation's tasks have ended
+def read_metadata_after_fences(server):
+    ledgers, read_many = server.store.ledgers, server.store.ledgers.read_many
+
+    async def fences_are_synced():
+        while server.bookie._fencing:
             await asyncio.sleep(0)
+
+    async def read_later(ledger_ids):
+        await asyncio.create_task(fences_are_synced())  # so that the callers are resumed exactly once
+        async for group in read_many(ledger_ids):
+            yield group
+
+    ledgers.read_many = read_later
+
+
+def stop_raising_generations():
+    """New ledgers start this work, which may last for all repetitions."""
+    names = {StoreGuard.run.__qualname__, LabelWriter.run.__qualname__}
+    tasks = [task for task in asyncio.all_tasks() if task.get_coro().__qualname__ in names]
+    assert len(tasks) == len(names)
+    for task in tasks:
+        task.cancel()
+
+
+async def let_tasks_end():
+    for _ in range(20):
+        await asyncio.sleep(0)
+
+
+async def cheapest(server, scenario, calls, repetitions):
+    """Return the calls that all repetitions make, by name, the fewest group commits and other hand-overs."""
+    found, journal = [], server.journals[0]
+    for _ in range(repetitions):
+        steps = scenario()
+        await anext(steps)
+        await let_tasks_end()
         groups = journal.statistics.groups
         calls.clear()
         await anext(steps, None)
+        await let_tasks_end()
         made = Counter(calls)
-        # A job goes to a thread and back. A group goes to the journal thread, which may post it to the loop.
-        hand_overs = 2 * made["DiskExecutor.enqueue"] + made["JournalCallbacks._post_all"]
-        found.append((made, hand_overs + journal.statistics.groups - groups))
-    return reduce(and_, (made for made, _ in found)), min(number for _, number in found)
+        # A job goes to a thread and back, and the journal thread may post a group to the loop.
+        hand_overs = 2 * made["DiskExecutor.enqueue"] + made[f"{IN_JOURNAL}JournalCallbacks._post_all"]
+        found.append((made, journal.statistics.groups - groups, hand_overs))
+    all_made, all_groups, all_hand_overs = zip(*found, strict=True)
+    return reduce(and_, all_made), min(all_groups), min(all_hand_overs)
+
+
+@pytest.fixture
+def measure(tmp_path, monkeypatch):
+    """Return a function that finds the `cheapest` result for each kind of request."""
+    monkeypatch.setattr(metadata_lookup, "OVERDUE_S", 600)
+
+    async def measure_each(calls, version, budgets, repetitions, *arguments):
+        async with running_bookie(tmp_path, fs=NativeFs(), **{"bkctl.checkFirstAdds": "true"}) as server:
+            read_metadata_after_fences(server)
+            stop_raising_generations()
+            server.store.tree.pace.restart()
+            server.store.tree.pace.record_response(600)  # so that no response time adjusts the scans' window
+            client = Client(server, await Wire.to(server), version)
+            return {
+                kind: await cheapest(server, partial(getattr(client, kind), *arguments), calls, repetitions)
+                for kind in budgets
+                if version in budgets[kind]
+            }
+
+    def run(*arguments):
+        with counted_calls() as calls, asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
+            return runner.run(measure_each(calls, *arguments))
+
+    return run
 
 
 @pytest.mark.parametrize("version", [2, 3])
-def test_no_request_exceeds_its_budget(tmp_path, version):
-    async def measure(calls):
-        async with running_bookie(tmp_path, fs=NativeFs(), **{"bkctl.checkFirstAdds": "true"}) as server:
-            client = Client(server, await Wire.to(server), version)
-            return {kind: await cheapest(client, kind, calls) for kind in BUDGETS if version in BUDGETS[kind]}
+def test_no_request_exceeds_its_budget(measure, version):
+    exceeded = []
+    for kind, (made, groups, others) in measure(version, BUDGETS, REPETITIONS).items():
+        calls_max, hand_overs_max = BUDGETS[kind][version]
+        number = sum(made[name] for name in made if kind == "lone_add" or not name.startswith(IN_JOURNAL))
+        if number > calls_max or groups + others > hand_overs_max:
+            exceeded.append(f"{kind}: {number} calls and {groups + others} hand-overs: {dict(made)}")
+    assert not exceeded, "\n".join(exceeded)
 
-    with counted_calls() as calls, asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
-        costs = runner.run(measure(calls))
-    exceeded = [
-        f"{kind}: {made.total()} calls and {hand_overs} hand-overs: {dict(made)}"
-        for kind, (made, hand_overs) in costs.items()
-        if made.total() > BUDGETS[kind][version][0] or hand_overs > BUDGETS[kind][version][1]
-    ]
+
+@pytest.mark.parametrize("version", [2, 3])
+def test_no_burst_exceeds_its_budget(measure, version):
+    exceeded = []
+    for kind, (made, groups, _) in measure(version, BURST_BUDGETS, BURST_REPETITIONS, BURST_LEDGERS).items():
+        calls_max, groups_max = BURST_BUDGETS[kind][version]
+        if (number := made.total() / BURST_LEDGERS) > calls_max or groups > groups_max:
+            exceeded.append(f"{kind}: {number:.1f} calls for each ledger and {groups} groups: {dict(made)}")
     assert not exceeded, "\n".join(exceeded)
