@@ -1,8 +1,8 @@
 """Measures how much of a hard disk's bandwidth `bookie recover` reaches.
 
-The source's ledgers are on a modelled HDD of 150 MB/s and 150 seeks per second. They are written
+The source's ledgers are on ext4 on a modelled HDD of 150 MB/s and 150 seeks per second. They are written
 concurrently, so that each flush leaves one piece of every ledger. The rate per busy second of the disk hardly
-depends on the machine's load, whereas the rate per second needs idle CPUs. TMPDIR must not be on a tmpfs.
+depends on the machine's load, whereas the rate per second needs idle CPUs. It needs root.
 """
 
 import argparse
@@ -16,18 +16,21 @@ from typing import NamedTuple
 from bkctl.admin.rpc.client import AdminClient
 from bkctl.client import BookKeeper
 from bkctl.types import Address
+from tests.support.block_device import DeviceCounts, block_device
 from tests.support.cluster import Cluster
-from tests.support.disks import HDD, UNLIMITED, VolumeCounts
+from tests.support.disks import HDD
 from tests.support.ports import free_port
+
+_DISK_MIB = 32 << 10
 
 
 class Result(NamedTuple):
     copied_mb: float
     took_s: float
-    disk: VolumeCounts
+    disk: DeviceCounts
 
 
-async def _write(uri: str, admin_port: int, options: argparse.Namespace) -> None:
+async def write_pieces(uri: str, admin_port: int, options: argparse.Namespace) -> None:
     """Write one piece of each ledger for each flush, and delete the ledgers that are not to be copied."""
     piece = [bytes(options.entry_bytes)] * max(1, (options.piece_kib << 10) // options.entry_bytes)
     quorums = {"ensemble_size": 1, "write_quorum_size": 1, "ack_quorum_size": 1}
@@ -47,26 +50,21 @@ async def _write(uri: str, admin_port: int, options: argparse.Namespace) -> None
 
 def measure(cluster: Cluster, options: argparse.Namespace) -> Result:
     admin_port = free_port()
-    source = cluster.add(
-        "source",
-        ["flushInterval=600000", f"bkctl.adminPort={admin_port}"],
-        small=False,
-    )
-    cluster.volume(source, UNLIMITED, "journal")
-    disk = cluster.volume(source, HDD, "ledgers")
+    source = cluster.add("source", ["flushInterval=600000", f"bkctl.adminPort={admin_port}"], small=False)
+    disk = cluster.keep(block_device(source.directory / "ledgers", HDD, _DISK_MIB))
     cluster.start()
-    asyncio.run(_write(cluster.uri, admin_port, options))
+    asyncio.run(write_pieces(cluster.uri, admin_port, options))
     if options.restart:
         cluster.stop()
-    cluster.volume(cluster.add("spare", small=False), UNLIMITED)
+    cluster.add("spare", small=False)
     cluster.start()
     copied_mb = sum(row["length"] for row in cluster.items("ledger", "list")) / 1e6
     disk.evict()
-    disk.reset_counts()
-    began_s = time.monotonic()
+    disk.sync()
+    began_s, before = time.monotonic(), disk.counts
     cluster.run("bookie", "recover", "source", "--yes", *(["--rate", options.rate] if options.rate else []))
-    took_s, counts = time.monotonic() - began_s, disk.counts
-    assert counts.read_bytes, "no read reached the disk; set TMPDIR to a directory that is not on a tmpfs"
+    took_s, counts = time.monotonic() - began_s, disk.counts.since(before)
+    assert counts.read_bytes, "no read reached the disk"
     return Result(copied_mb, took_s, counts)
 
 
@@ -88,7 +86,8 @@ def parser() -> argparse.ArgumentParser:
 def main() -> None:
     options = parser().parse_args()
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the data is removed
-    with tempfile.TemporaryDirectory() as home, Cluster(Path(home)) as cluster:
+    # All other directories are in memory, so that only the modelled disk limits the rate.
+    with tempfile.TemporaryDirectory(dir="/dev/shm") as home, Cluster(Path(home)) as cluster:
         copied_mb, took_s, disk = measure(cluster, options)
     print(
         f"copied {copied_mb:.0f} MB: {copied_mb * 1e9 / disk.busy_ns:.1f} MB per busy second,"

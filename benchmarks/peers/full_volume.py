@@ -2,16 +2,16 @@
 
     python -m benchmarks.peers.full_volume --volume-mib 8192 --mib-per-s 64
 
-One bookie has its journal and its ledger directory on a tmpfs, which only root may mount. All bookies have
-the same disk thresholds. Each step starts on an empty volume, to which the Java client writes `--volumes`
-times its size (`java/Retention.java`). The client keeps its schedule however late the responses are, so a
-share is *sustained* if no add fails. A bisection tries three of the shares from 50 % to 85 %.
+One bookie has its journal and its ledger directory on a new ext4 or XFS, which only root may mount. The
+shares refer to the size of its device, which is in memory. Each step starts on an empty volume, to which the
+Java client writes `--volumes` times its size (`java/Retention.java`). The client keeps its schedule however
+late the responses are, so a share is *sustained* if no add fails. A bisection tries three or four of the
+shares.
 
-`--file-system ext4` uses a loop device instead, with the defaults of mkfs.ext4 and an image in the directory.
-The shares then refer to the size of that device. `--memory-mib` needs it, because a tmpfs counts as memory.
-
-"Rewritten" is the size of all entry logs that existed, less the added entries, for each byte added. "Written"
-is everything that the bookie's processes passed to a write call, which includes the journal and the index.
+"Rewritten" is the size of all entry logs that existed, less the added entries, and "Written" is all that the
+device has received, both for each byte added. "For each freed" is the price of reclaiming space: how much
+faster the device is written after the volume's size has been added than before the first deletion, divided by
+the rate at which ledgers are deleted. It is missing if adds have failed, because that rate is then unknown.
 """
 
 import argparse
@@ -19,29 +19,31 @@ import asyncio
 import contextlib
 import os
 import signal
-import subprocess
+import statistics
 import tempfile
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
-from functools import partial
 from pathlib import Path
 
 import psutil
 
 from benchmarks.peers.cells import JAVA_SETTINGS
+from benchmarks.peers.checkouts import Checkout
 from benchmarks.peers.clients import LoadProcess
 from benchmarks.peers.worlds import DefaultJavaBookie, registered
-from tests.integration.small_disk import mounted, unmount
 from tests.interop.apache import Apache, resolve
-from tests.support.bookie_process import BookieProcess, bkctl, index_processes
+from tests.support.block_device import FILE_SYSTEMS, BlockDevice, block_device
+from tests.support.bookie_process import BookieProcess
 from tests.support.cluster import Cluster
+from tests.support.disks import CLOUD, HDD, UNLIMITED
 from tests.support.polling import eventually, repeating
 from tests.support.ports import free_port
 from tests.support.zookeeper_server import ZooKeeperServer
 
 MIB = 1 << 20
-PERCENTS = 50, 60, 65, 70, 75, 80, 85
+PERCENTS = 50, 60, 65, 70, 75, 80, 85, 90
+SPEEDS = {"unlimited": UNLIMITED, "cloud": CLOUD, "hdd": HDD}
 _ENTRY_BYTES = 16 << 10
 _LEDGERS_PER_VOLUME = 256
 _PAUSE_S = 2.0
@@ -74,54 +76,43 @@ CONTENDERS = {"bkctl": None, "apache": APACHE_DEFAULTS, "apache-tuned": APACHE_T
 
 @dataclass(frozen=True, slots=True)
 class Step:
-    """One share on one bookie. The ratios are per byte added."""
+    """One share on one bookie. The module's docstring defines the ratios."""
 
     percent: int
     failed_adds: int
     rewritten: float
     written: float
+    written_per_freed: float | None
     p99_ms: float
     max_ms: float
 
     def row(self, contender: str) -> str:
-        figures = f"{self.rewritten:.2f} | {self.written:.2f} | {self.p99_ms:.1f} ms | {self.max_ms:.0f} ms"
-        return f"| {contender} | {self.percent} % | {self.failed_adds:,} | {figures} |"
-
-
-@contextlib.contextmanager
-def mounted_ext4(where: Path, size_mib: int) -> Iterator[None]:
-    """Mount a new ext4 file system, whose loop device is released with the mount."""
-    where.mkdir()
-    with tempfile.NamedTemporaryFile(dir=where.parent) as image:
-        image.truncate(size_mib * MIB)
-        subprocess.run(["mkfs.ext4", "-q", image.name], check=True)
-        subprocess.run(["mount", "-o", "loop", image.name, str(where)], check=True)
-        try:
-            yield
-        finally:
-            unmount(where)
-
-
-FILE_SYSTEMS = {"tmpfs": mounted, "ext4": mounted_ext4}
+        freed = "–" if self.written_per_freed is None else f"{self.written_per_freed:.2f}"
+        ratios = f"{self.rewritten:.2f} | {self.written:.2f} | {freed}"
+        times = f"{self.p99_ms:.1f} ms | {self.max_ms:.0f} ms"
+        return f"| {contender} | {self.percent} % | {self.failed_adds:,} | {ratios} | {times} |"
 
 
 @contextlib.contextmanager
 def bookie_on_volume(
     contender: str, apache: Apache, uri: str, home: Path, options: argparse.Namespace
-) -> Iterator[psutil.Process]:
-    """Run a new cluster of one bookie on the volume below `home`, and yield the bookie's process."""
-    assert bkctl("cluster", "init", "-u", uri).returncode == 0
-    volume = home / "volume"
+) -> Iterator[tuple[psutil.Process, BlockDevice]]:
+    """Run a new cluster of one bookie on a volume below `home`, and yield its process and the device."""
+    volume, thresholds = home / "volume", {} if options.default_thresholds else THRESHOLDS
     bookie: BookieProcess | DefaultJavaBookie
-    with FILE_SYSTEMS[options.file_system](volume, options.volume_mib), Cluster(home, uri=uri) as cluster:
+    with Cluster(home, uri=uri) as cluster:
+        device = cluster.keep(
+            block_device(volume, SPEEDS[options.speed], options.volume_mib, options.file_system)
+        )
         if (settings := CONTENDERS[contender]) is None:
-            own = [f"{key}={value}" for key, value in THRESHOLDS.items()]
+            own = [*(f"{key}={value}" for key, value in thresholds.items()), *options.set]
             bookie = BookieProcess(
                 uri, volume, "bookie", own, port=free_port(), log=home / "bookie.log", small=False
             )
+            bookie.program = Checkout.at(options.checkout).program
         else:
             directories = {"journalDirectories": volume / "journal", "ledgerDirectories": volume / "ledgers"}
-            bookie = DefaultJavaBookie(apache, uri, home, "bookie", settings | THRESHOLDS | directories)
+            bookie = DefaultJavaBookie(apache, uri, home, "bookie", settings | thresholds | directories)
             if options.memory_mib:
                 bookie.fit_into(options.memory_mib)
         cluster.adopt(bookie)
@@ -132,7 +123,23 @@ def bookie_on_volume(
         bookie.start()
         eventually(lambda: asyncio.run(registered(uri)), "the bookie is registered")
         assert bookie.process is not None
-        yield psutil.Process(bookie.process.pid)
+        yield psutil.Process(bookie.process.pid), device
+
+
+def written_per_freed(
+    samples: Sequence[tuple[float, int]], live_bytes: int, volume_bytes: int
+) -> float | None:
+    """Return the bytes written for each one freed, or None if a phase was too short to be sampled.
+
+    A sample has the bytes that were added, and those that the device has received. Slopes are compared
+    instead of totals, because a total lacks what is in the write cache.
+    """
+    filling = [each for each in samples if each[0] < live_bytes]
+    reclaiming = [each for each in samples if each[0] > volume_bytes]
+    if min(len(filling), len(reclaiming)) < 2:
+        return None
+    before, after = (statistics.linear_regression(*zip(*each, strict=True)) for each in (filling, reclaiming))
+    return after.slope - before.slope
 
 
 def note_log_sizes(directory: Path, log_bytes: dict[str, int]) -> None:
@@ -143,7 +150,12 @@ def note_log_sizes(directory: Path, log_bytes: dict[str, int]) -> None:
 
 
 def measure(
-    jvm: LoadProcess, uri: str, bookie: psutil.Process, home: Path, percent: int, options: argparse.Namespace
+    jvm: LoadProcess,
+    uri: str,
+    bookie: psutil.Process,
+    device: BlockDevice,
+    percent: int,
+    options: argparse.Namespace,
 ) -> Step:
     volume_bytes, seconds = options.volume_mib * MIB, options.volumes * options.volume_mib / options.mib_per_s
     load = {
@@ -155,18 +167,26 @@ def measure(
         "ledger_bytes": volume_bytes // _LEDGERS_PER_VOLUME,
         "live_bytes": volume_bytes * percent // 100,
     }
-    call, log_bytes = jvm.call(load), dict[str, int]()
-    with repeating(partial(note_log_sizes, home / "volume/ledgers/current", log_bytes), _POLL_S):
+    call, log_bytes, samples = jvm.call(load), dict[str, int](), list[tuple[float, int]]()
+    jvm.answer(call, "event")
+    began_s, before = time.monotonic(), device.counts
+
+    def sample() -> None:
+        note_log_sizes(device.mount / "ledgers/current", log_bytes)
+        if (passed_s := time.monotonic() - began_s) < seconds:
+            samples.append((passed_s * options.mib_per_s * MIB, device.counts.written_bytes))
+
+    with repeating(sample, _POLL_S):
         for _ in range(options.pauses):
             time.sleep(seconds / (options.pauses + 1) - _PAUSE_S)
             bookie.suspend()
             time.sleep(_PAUSE_S)
             bookie.resume()
         row = jvm.answer(call, "ok", seconds + _LATE_S_MAX)["ok"]
-    written_bytes = sum(each.io_counters().write_chars for each in (bookie, *index_processes(bookie.pid)))
     rewritten = max(0.0, sum(log_bytes.values()) / row["added_bytes"] - 1)
-    written = written_bytes / row["added_bytes"]
-    return Step(percent, row["failed_adds"], rewritten, written, row["p99_ms"], row["max_ms"])
+    written = device.counts.since(before).written_bytes / row["added_bytes"]
+    freed = None if row["failed_adds"] else written_per_freed(samples, load["live_bytes"], volume_bytes)
+    return Step(percent, row["failed_adds"], rewritten, written, freed, row["p99_ms"], row["max_ms"])
 
 
 def search(contender: str, apache: Apache, store: str, directory: Path, options: argparse.Namespace) -> str:
@@ -178,10 +198,10 @@ def search(contender: str, apache: Apache, store: str, directory: Path, options:
         home.mkdir(parents=True)
         uri = f"zk+hierarchical://{store}/{home.name}"
         with (
-            bookie_on_volume(contender, apache, uri, home, options) as bookie,
+            bookie_on_volume(contender, apache, uri, home, options) as (bookie, device),
             contextlib.closing(LoadProcess(apache, home / "client.log")) as jvm,
         ):
-            step = measure(jvm, uri, bookie, home, percent, options)
+            step = measure(jvm, uri, bookie, device, percent, options)
         print(step.row(contender), flush=True)
         if step.failed_adds:
             remaining = [each for each in remaining if each < percent]
@@ -193,7 +213,15 @@ def search(contender: str, apache: Apache, store: str, directory: Path, options:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("--volume-mib", type=int, default=8192)
-    parser.add_argument("--file-system", choices=FILE_SYSTEMS, default="tmpfs")
+    parser.add_argument("--file-system", choices=FILE_SYSTEMS, default="ext4")
+    parser.add_argument("--speed", choices=SPEEDS, default="unlimited", help="of the device")
+    parser.add_argument("--default-thresholds", action="store_true", help="instead of 0.99 for all bookies")
+    parser.add_argument(
+        "--checkout", type=Path, default=Path(__file__).parents[2], help="of the bkctl bookie"
+    )
+    parser.add_argument(
+        "--set", action="append", default=[], metavar="KEY=VALUE", help="for the bkctl bookie"
+    )
     parser.add_argument("--mib-per-s", type=float, default=64)
     parser.add_argument(
         "--volumes", type=float, default=2.5, help="how many times each step writes the volume"
@@ -207,12 +235,10 @@ def main() -> None:
     options = parser.parse_args()
     if os.geteuid() != 0:
         parser.error("only root may mount the volumes")
-    if options.memory_mib and options.file_system == "tmpfs":
-        parser.error("--memory-mib needs --file-system ext4, because a tmpfs counts as memory")
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that mounts and cgroups are removed
     apache, began = resolve(), time.monotonic()
-    print("| Bookie | Live data | Failed adds | Rewritten | Written | p99 of adds | Longest add |")
-    print("|---|---:|---:|---:|---:|---:|---:|")
+    print("| Bookie | Live data | Failed adds | Rewritten | Written | For each freed | p99 | Longest add |")
+    print("|---|---:|---:|---:|---:|---:|---:|---:|")
     with tempfile.TemporaryDirectory(prefix="bkctl-full-volume-") as temporary:
         zookeeper = ZooKeeperServer(apache.class_path)
         zookeeper.start()

@@ -13,7 +13,9 @@ def load(home: Path) -> list[Row]:
     latest = {}
     for line in _complete_lines(home).splitlines():
         row = json.loads(line)
-        latest[row["run"], row["contender"], row["cell"]] = row
+        key = row["run"], row["contender"], row["cell"]
+        latest.pop(key, None)  # so that the results remain in the order of their measurement
+        latest[key] = row
     return list(latest.values())
 
 

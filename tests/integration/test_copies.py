@@ -1,13 +1,16 @@
 """Copies between real bookies continue, leave no parts behind, and read a hard disk with few seeks."""
 
+import asyncio
 import re
 import subprocess
 import sys
 
 from benchmarks.measurements import rereplication
 from tests.support.cluster import Cluster
+from tests.support.disks import HDD, UNLIMITED
 from tests.support.parts import LINES, journaled_lines, leave_part
 from tests.support.polling import eventually
+from tests.support.ports import free_port
 
 
 def test_parts_beside_a_lost_bookie_are_continued_or_reclaimed_unless_they_are_the_last_replica(tmp_path):
@@ -52,6 +55,19 @@ def test_the_part_of_an_interrupted_copy_survives_the_loss_of_its_source(tmp_pat
 
 
 def test_the_pieces_of_neighbouring_ledgers_share_their_seeks(on_disk):
-    options = rereplication.parser().parse_args(["--ledgers", "64", "--pieces", "8", "--restart"])
+    options = rereplication.parser().parse_args(["--ledgers", "64", "--pieces", "8"])
     with Cluster(on_disk) as cluster:
-        assert rereplication.measure(cluster, options).disk.operations < 64 * 8 / 4
+        port = free_port()
+        source = cluster.add("source", ["flushInterval=600000", f"bkctl.adminPort={port}"], small=False)
+        cluster.volume(source, UNLIMITED, "journal")
+        disk = cluster.volume(source, HDD, "ledgers")
+        cluster.start()
+        asyncio.run(rereplication.write_pieces(cluster.uri, port, options))
+        cluster.stop()  # so that it has not measured its disk
+        cluster.volume(cluster.add("spare", small=False), UNLIMITED)
+        cluster.start()
+        disk.evict()
+        disk.reset_counts()
+        cluster.run("bookie", "recover", "source", "--yes")
+        assert disk.counts.read_bytes
+        assert disk.counts.operations < 64 * 8 / 4

@@ -5,11 +5,11 @@
 bench: maven native ## compare with Apache BookKeeper; resumable, about 65 minutes on an idle machine: BEFORE=CHECKOUT RUNS=3 BENCH="--parts pulsar"
 	$(BIN)/python -m benchmarks.peers run $(or $(DIR),.cache/bench) --runs $(or $(RUNS),3) $(if $(BEFORE),--before $(BEFORE)) $(BENCH)
 
-bench-volumes: maven native ## compare with Apache BookKeeper on slow volumes; about 30 minutes on an idle machine, needs root: BENCH="--setups hdd"
-	$(BIN)/python -m benchmarks.peers.volumes run $(or $(DIR),.cache/bench-volumes) $(BENCH)
+bench-volumes: maven native ## compare with Apache BookKeeper on slow volumes; resumable, about 45 minutes for each run on an idle machine, needs root and 20 GB of memory: BEFORE=CHECKOUT RUNS=3 BENCH="--setups hdd"
+	$(BIN)/python -m benchmarks.peers.volumes run $(or $(DIR),.cache/bench-volumes) --runs $(or $(RUNS),3) $(if $(BEFORE),--checkout before=$(BEFORE)) $(BENCH)
 
-bench-full-volume: maven native ## the share of a volume that bkctl's and Apache's bookie keep as live data; 50 minutes on an idle machine, needs root and 12 GB of memory
-	$(BIN)/python -m benchmarks.peers.full_volume
+bench-full-volume: maven native ## the share of a volume that bkctl's and Apache's bookie keep as live data; 50 minutes on an idle machine, needs root and 12 GB of memory: BENCH="--percents 90"
+	$(BIN)/python -m benchmarks.peers.full_volume $(BENCH)
 
 bench-curves: $(READY) ## plot the add rate as the work grows; half an hour on an idle machine, 60 GB of disk: DIR=.cache/bench
 	$(BIN)/python -m benchmarks.peers curves $(or $(DIR),.cache/bench) --runs $(or $(RUNS),3)

@@ -87,6 +87,7 @@ public final class Traffic {
         result.put("first_adds_ms", firstAddsMs);
         result.put("first_bytes", handles.size() * (long) payload.length);
         result.put("add_seconds", Writes.secondsSince(began));
+        result.put("adds", latencies.count());
         result.put("added_bytes", latencies.count() * payload.length);
         result.put("failed_adds", failures.get());
         result.put("ledger_ids", handles.stream().map(LedgerHandle::getId).sorted().toList());

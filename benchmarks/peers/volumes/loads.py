@@ -7,6 +7,7 @@ import asyncio
 import json
 import subprocess
 import sys
+import tempfile
 import time
 from collections.abc import Collection, Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager, suppress
@@ -17,11 +18,10 @@ from http.client import HTTPConnection
 from benchmarks.peers.clients import LoadProcess, Row
 from benchmarks.peers.jit import JitWatch
 from benchmarks.peers.volumes.entry_logs import bytes_by_ledger, grown_bytes, log_sizes
-from benchmarks.peers.volumes.plan import LEDGERS, Sizes
+from benchmarks.peers.volumes.plan import LEDGERS, SMALL_ADDS_PER_S, SMALL_ENTRY_BYTES, Sizes
 from benchmarks.peers.volumes.site import Site
 from bkctl.metadata.store import MetadataStore
 from bkctl.types import BookieId, EntryId, LedgerId, Segment
-from tests.support.disks import UNLIMITED
 from tests.support.polling import eventually
 
 _READERS, _BATCH = 50, 100
@@ -29,52 +29,64 @@ _STEADY_OUTSTANDING_S = 10  # twice the timeout of an add
 _OUTSTANDING = 1000
 _WARM_JIT_CORES = 0.25
 _QUIET_S, _FLUSH_INTERVAL_S = 0.5, 12  # the latter with a margin
+_RECORD_OVERHEAD_BYTES = 40  # the length, the entry's header and its CRC32C
 _APACHE_LOG_MB = 1074  # it compacts only full logs
 
 
 class Loads:
-    """The loads of one site. `warm_up` comes first, and the others follow in the order of `plan.LOADS`."""
+    """The loads of one site. `warm_up` comes first, and any others follow in the order of `plan.LOADS`."""
 
     def __init__(self, site: Site, jvm: LoadProcess, sizes: Sizes) -> None:
         self._site, self._jvm, self._sizes = site, jvm, sizes
-        self._added_bytes = 0
+        self._added_bytes = 0  # as records of an entry log
         self._has_failed_adds = False  # if so, the bookie may have stored more than `_added_bytes`
+        self._is_flushed = False
         self._backlog: list[int] = []  # the ledgers of the steady adds, least recently used first
         self._samples: list[int] = []  # those that only `one_ledger` reads
         self._garbage: list[int] = []  # those that are deleted before the compaction
 
-    def warm_up(self, seconds_max: float) -> None:
-        """Add and read small entries until the JIT compilers settle, and then run the steady adds once."""
-        deadline_s, small = time.monotonic() + seconds_max, list[int]()
-        while time.monotonic() < deadline_s:
+    def warm_up(self, seconds_max: float) -> Row:
+        """Add and read small entries until the JIT compilers settle, and return how long that took."""
+        began_s = time.monotonic()
+        while time.monotonic() - began_s < seconds_max:
             jit = JitWatch([self._site.pid, self._jvm.pid])
-            small += self._finish_adds(self._start_adds(2, 1024, _OUTSTANDING))["ledger_ids"]
+            small = self._finish_adds(self._start_adds(2, SMALL_ENTRY_BYTES, _OUTSTANDING))["ledger_ids"]
             self._finish_reads(self._start_reads(small, 1))
+            self._garbage += small
             if jit.cores() < _WARM_JIT_CORES:
                 break
-        self._garbage += small
-        if failed := self._extend_backlog()["failed_adds"]:
-            print(f"repeating the warm-up, in which {failed:,} adds failed", file=sys.stderr)
-            self._backlog.clear()
-            self._extend_backlog()
+        return {"warm_up_s": time.monotonic() - began_s}
 
     def recover(self) -> None:
-        """Wait until the bookie has stored the adds that timed out, so that they burden no later load."""
+        """Wait until the bookie has stored the adds that timed out, and free the volumes' unused memory."""
         if self._has_failed_adds:
             self._await_flush()
+        for volume in self._site.volumes.values():
+            volume.trim()
+
+    def single(self) -> Row:
+        return self._flushed_adds(self._sizes.seconds / 3, SMALL_ENTRY_BYTES, outstanding=1, ledgers=1)
+
+    def small(self) -> Row:
+        outstanding = SMALL_ADDS_PER_S * _STEADY_OUTSTANDING_S
+        return self._flushed_adds(self._sizes.seconds / 2, SMALL_ENTRY_BYTES, outstanding, SMALL_ADDS_PER_S)
 
     def alone(self) -> Row:
+        self._ensure_backlog(1)  # so that the flushes have their usual size
         row = self._extend_backlog()
         self._samples = sorted(self._backlog[-LEDGERS:])[7::25]
         self._backlog = [each for each in self._backlog if each not in self._samples]
-        return row
+        return row | _cpu_cost(row)
 
     def rereplication(self) -> Row:
         """Give the backlog a second replica on a lost bookie, and restore that on a spare one."""
+        self._ensure_backlog(2)
         cluster, source, ledger_ids = self._site.cluster, self._site.bookie.name, list(self._backlog)
         spare = cluster.add("spare", ["journalMaxBackups=0"], small=False)
-        for directory in ("journal", "ledgers"):
-            cluster.volume(spare, UNLIMITED, directory)
+        # On a file system of its own, its journal cannot become an entry log, where no copy would be counted.
+        spare.directory.mkdir()
+        journal = cluster.keep(tempfile.TemporaryDirectory(prefix="bkctl-spare-", dir="/dev/shm"))
+        (spare.directory / "journal").symlink_to(journal)
         spare.start()
         asyncio.run(_set_ensembles(cluster.uri, ledger_ids, [source, "lost"]))
         command = [sys.executable, "-m", "bkctl", "-u", cluster.uri, "-q", "-y", "bookie", "recover", "lost"]
@@ -106,6 +118,7 @@ class Loads:
         return row | self._finish_reads(calls)
 
     def cold_reads(self) -> Row:
+        self._ensure_backlog(2)
         self._await_flush()
         self._site.ledgers.evict()
         with self._site.observed(self._jvm.pid) as row:
@@ -114,6 +127,8 @@ class Loads:
 
     def one_ledger(self) -> Row:
         """Read a few ledgers one after the other, which lie too far apart to share any read-ahead."""
+        if not self._samples:
+            self.alone()
         self._await_flush()
         self._site.ledgers.evict()
         with self._site.observed(self._jvm.pid) as row:
@@ -129,17 +144,18 @@ class Loads:
         """
         self._await_flush()
         volume, seconds = self._site.ledgers, self._sizes.seconds
-        before_ns = volume.counts.busy_ns
-        call = self._start_adds(seconds, self._sizes.entry_bytes, _OUTSTANDING)
-        time.sleep(seconds / 3)
         with self._site.observed(self._jvm.pid) as row:
+            call = self._start_adds(seconds, self._sizes.entry_bytes, _OUTSTANDING)
+            time.sleep(seconds / 3)
+            began_s, before = time.monotonic(), volume.counts
             time.sleep(seconds * 2 / 3)
-        row |= self._finish_adds(call)
+            busy_share = volume.counts.since(before).busy_ns / 1e9 / (time.monotonic() - began_s)
+            row |= self._finish_adds(call)
+            self._await_flush()
         self._garbage += row.pop("ledger_ids")[::2]
-        self._await_flush()
-        mb_per_busy_s = row["added_bytes"] * 1e3 / (volume.counts.busy_ns - before_ns)
-        stored = mb_per_busy_s * min(1, row["ledgers_busy_percent"] / 100)
-        return row | {"sustained_mb_per_s": min(stored, row["added_mb_per_s"])}
+        stored = row["added_bytes"] * 1e3 / row["ledgers_busy_ns"] * min(1, busy_share)
+        sustained = min(stored, row["added_mb_per_s"])
+        return row | _costs(row) | {"sustained_mb_per_s": sustained, "ledgers_busy_percent": 100 * busy_share}
 
     def compaction(self) -> Row:
         """Delete every second ledger, and request a compaction. The bookie is killed afterwards."""
@@ -164,6 +180,17 @@ class Loads:
         del row["unflushed_mb"]  # the logs' sizes no longer show it
         return row | _side(sum(stored[each] for each in earlier), took_s)
 
+    def _flushed_adds(
+        self, seconds: float, size: int, outstanding: int, rate: float = 0, ledgers: int = LEDGERS
+    ) -> Row:
+        """Run adds on a flushed bookie, and count their costs up to the end of their own flush."""
+        self._await_flush()
+        with self._site.observed(self._jvm.pid) as row:
+            row |= self._finish_adds(self._start_adds(seconds, size, outstanding, rate, ledgers))
+            self._await_flush()
+        self._garbage += row.pop("ledger_ids")
+        return row | _costs(row)
+
     @contextmanager
     def _steady_adds(self) -> Iterator[Row]:
         """Start the adds, and yield a row. The end of the block waits for them, and fills the row."""
@@ -174,8 +201,8 @@ class Loads:
         with self._site.observed(self._jvm.pid) as row:
             yield row
             time.sleep(max(0, end_s - time.monotonic()))
-        logged_bytes = self._logged_bytes()
-        row |= self._finish_adds(call)
+            logged_bytes = self._logged_bytes()
+            row |= self._finish_adds(call)
         row["unflushed_mb"] = max(0, self._added_bytes - logged_bytes) / 1e6
         ledger_ids, stride = row.pop("ledger_ids"), LEDGERS // _READERS
         self._garbage += ledger_ids[::2]
@@ -185,22 +212,32 @@ class Loads:
     def _ensure_backlog(self, rounds: int) -> None:
         while len(self._backlog) + len(self._samples) < rounds * LEDGERS:
             self._extend_backlog()
+        self.recover()
 
     def _extend_backlog(self) -> Row:
+        self.recover()
         with self._steady_adds() as row:
             pass
         assert row["added_bytes"], "the bookie acknowledges no adds"
         return row
 
-    def _start_adds(self, seconds: float, size: int, outstanding: int, rate: float = 0) -> int:
+    def _start_adds(
+        self, seconds: float, size: int, outstanding: int, rate: float = 0, ledgers: int = LEDGERS
+    ) -> int:
         load = {"seconds": seconds, "size": size, "outstanding": outstanding, "rate": rate}
-        return self._call("produce", load | {"ledgers": LEDGERS})
+        return self._call("produce", load | {"ledgers": ledgers})
 
     def _finish_adds(self, call: int) -> Row:
         row = self._jvm.answer(call, "ok")["ok"]
-        self._added_bytes += row["added_bytes"] + row["first_bytes"]
+        overhead_bytes = (row["adds"] + len(row["ledger_ids"])) * _RECORD_OVERHEAD_BYTES
+        self._added_bytes += row["added_bytes"] + row["first_bytes"] + overhead_bytes
         self._has_failed_adds |= row["failed_adds"] > 0
-        return row | {"added_mb_per_s": row["added_bytes"] / 1e6 / row["add_seconds"]}
+        self._is_flushed = False
+        seconds = row["add_seconds"]
+        return row | {
+            "added_mb_per_s": row["added_bytes"] / 1e6 / seconds,
+            "adds_per_s": row["adds"] / seconds,
+        }
 
     def _start_reads(self, ledger_ids: Sequence[int], seconds: float) -> dict[int, Sequence[int]]:
         """Start half of the readers on the writer's connection. Return the ledgers of each call."""
@@ -232,6 +269,9 @@ class Loads:
         return sum(log_sizes(self._site.bookie.directory).values())
 
     def _await_flush(self) -> None:
+        """Wait until all entries are flushed, or for a whole interval if some stay in a journal."""
+        if self._is_flushed:
+            return
         periodic_flush_s = time.monotonic() + _FLUSH_INTERVAL_S
 
         def is_flushed() -> bool:
@@ -241,7 +281,9 @@ class Loads:
             return (is_logged or is_due) and self._site.ledgers.counts.busy_ns == busy_ns
 
         eventually(is_flushed, "the write cache is flushed, and the ledger volume is idle", 120)
-        self._added_bytes, self._has_failed_adds = self._logged_bytes(), False
+        for volume in self._site.volumes.values():
+            volume.sync()
+        self._added_bytes, self._has_failed_adds, self._is_flushed = self._logged_bytes(), False, True
 
     def _is_collecting(self) -> bool:
         return json.loads(self._request_gc("GET"))["is_in_force_gc"] == "true"
@@ -252,6 +294,27 @@ class Loads:
             response = connection.getresponse()
             assert response.status == HTTPStatus.OK, response.read()
             return response.read()
+
+
+def _cpu_cost(row: Row) -> Row:
+    """Return the observed bookie's CPU time for each add, unless adds have failed."""
+    cpu_us = row["bookie_cores"] * row["seconds"] * 1e6
+    return {} if row["failed_adds"] else {"cpu_us_per_add": cpu_us / row["adds"]}
+
+
+def _costs(row: Row) -> Row:
+    """Return `_cpu_cost`, and the I/O of all volumes for each add. The row must span the adds' flush."""
+    if row["failed_adds"]:
+        return {}
+
+    def per_add(key: str) -> float:
+        return (row[f"ledgers_{key}"] + row.get(f"journal_{key}", 0)) / row["adds"]
+
+    return _cpu_cost(row) | {
+        "kib_per_add": per_add("written_bytes") / 1024,
+        "requests_per_add": per_add("writes"),
+        "flushes_per_add": per_add("flushes"),
+    }
 
 
 def _side(size_bytes: int, seconds: float) -> Row:

@@ -4,8 +4,9 @@ from dataclasses import dataclass
 
 from tests.support.disks import CLOUD, HDD, Speed
 
-BKCTL, APACHE = BOOKIES = "bkctl", "apache"
+BKCTL, APACHE = "bkctl", "apache"
 LEDGERS = 200
+SMALL_ENTRY_BYTES, SMALL_ADDS_PER_S = 1024, 2000
 
 STEADY_LOADS = {
     "alone": "alone",
@@ -13,7 +14,17 @@ STEADY_LOADS = {
     "backlog": "beside a backlog",
     "compaction": "beside a compaction",
 }
-LOADS = "alone", "rereplication", "backlog", "cold-reads", "one-ledger", "highest-rate", "compaction"
+SMALL_LOADS = {"single": "one add at a time", "small": f"steady {SMALL_ADDS_PER_S:,}/s"}
+LOADS = (
+    *SMALL_LOADS,
+    "alone",
+    "rereplication",
+    "backlog",
+    "cold-reads",
+    "one-ledger",
+    "highest-rate",
+    "compaction",
+)
 """The order of a run. The compaction is last, because an Apache bookie cannot abandon one."""
 
 
@@ -24,7 +35,7 @@ class Setup:
     title: str
     ledgers: Speed
     journal: Speed | None
-    uses_kernel: bool = False
+    file_system: str = "ext4"
 
     @property
     def steady_mb_per_s(self) -> float:
@@ -40,9 +51,9 @@ class Setup:
 
 SETUPS = {
     "cloud": Setup("Two cloud volumes", CLOUD, CLOUD),
-    "shared": Setup("One shared volume", CLOUD, None),
+    "shared": Setup("One shared volume, ext4", CLOUD, None),
+    "shared-xfs": Setup("One shared volume, XFS", CLOUD, None, "xfs"),
     "hdd": Setup("HDD ledgers", HDD, CLOUD),
-    "kernel": Setup("Kernel throttle", HDD, CLOUD, uses_kernel=True),
 }
 
 
@@ -53,3 +64,4 @@ class Sizes:
     seconds: float = 24
     entry_bytes: int = 16384
     memory_mib: int = 2048
+    sector_bytes: int = 512
