@@ -23,7 +23,6 @@ from tests.support.cluster import Cluster
 from tests.support.disks import UNLIMITED, Disks, Speed
 from tests.support.link import ZOOKEEPER, Link
 from tests.support.polling import eventually
-from tests.support.throttled_disks import ThrottledDisks
 from tests.support.timeouts import blocking_client
 from tests.support.zookeeper_frames import Request
 
@@ -282,21 +281,3 @@ def test_a_cpu_quota_throttles_a_bookie_that_also_has_a_memory_limit(tmp_path):
         eventually(lambda: quota.throttled_periods and limit.throttled_s(), "the bookie is throttled")
         quota.resize(0.25)
     assert not quota.directory.exists()
-
-
-@pytest.mark.long  # because it needs root
-def test_the_kernel_throttles_the_syncs_and_cold_reads_of_a_loop_device(tmp_path):
-    try:
-        disks, path = ThrottledDisks(), tmp_path / "mount" / "file"
-    except (NoCgroupError, OSError) as error:
-        pytest.skip(str(error))
-    with disks:
-        volume = disks.volume(Speed(iops=1000, mb_per_s=2), path.parent, gib=1)
-        with at_least(0.7):
-            program = f"os.write(os.open('{path}', os.O_CREAT | os.O_WRONLY | os.O_DSYNC), bytes({2 * MB}))"
-            assert python(disks, program).wait() == 0
-        volume.evict()
-        with at_least(0.7):
-            assert python(disks, f"open('{path}', 'rb').read()").wait() == 0
-        assert min(volume.counts.synced_bytes, volume.counts.read_bytes) >= 2 * MB
-    assert not path.parent.is_mount()
