@@ -93,7 +93,7 @@ def measure_journal(scratch: Path, load: JournalLoad, shown: Callable[[float, in
     journal = Journal(
         settings, OsFs(), completed=appends.completed, failed=appends.failed, stalled=appends.stalled
     )
-    processes = Processes()
+    processes = Processes(client_devices=[home.stat().st_dev])
     facts = describe_machine(file_system_of(home))
     started_at = iso_now()
     journal.start(now_ms())

@@ -1,16 +1,17 @@
-"""Measures the CPU time, bytes written and memory of local processes, and describes the machine."""
+"""Measures the CPU time, memory and disk writes of local processes, and describes the machine."""
 
 import contextlib
 import os
 import platform
 import subprocess
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
-from functools import cache
+from functools import cache, partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from bkctl import __version__
+from bkctl.bench.devices import find_bookie_devices, read_written_bytes, written_between
 from bkctl.errors import BookKeeperError
 from bkctl.runtime.paths import path_exists
 from bkctl.security.credentials import proxy_of
@@ -33,38 +34,54 @@ class _Process:
     bookie_id: str | None
     process: "psutil.Process | None"
     cpu_s: float | None = None
-    write_bytes: int | None = None
+    pids: Sequence[int] = ()  # its own, and those of its index processes
 
-    def begin(self) -> None:
-        self.cpu_s, self.write_bytes, _ = _counters(self.process, memory=False)
+    def read_counters(self, *, memory: bool = True) -> tuple[float | None, int | None]:
+        """Return the CPU seconds and the resident bytes, or None if access is denied, and update `pids`."""
+        import psutil
+
+        if self.process is None:
+            return None, None
+        try:
+            family = [self.process, *_index_processes(self.process)]
+            self.pids = [each.pid for each in family]
+            cpu_s = sum(sum(each.cpu_times()[:2]) for each in family)
+            return cpu_s, _resident_bytes(family) if memory else None  # this takes milliseconds
+        except psutil.Error:
+            return None, None
 
     def row(self) -> dict[str, Any]:
-        cpu_s, write_bytes, rss_bytes = _counters(self.process)
+        cpu_s, rss_bytes = self.read_counters()
         return {
             "role": self.role,
             "bookie_id": self.bookie_id,
             "pid": self.process.pid if self.process else None,
-            "cpu_s": None if None in (cpu_s, self.cpu_s) else round(cpu_s - self.cpu_s, 3),  # type: ignore[operator]
-            "write_bytes": None
-            if None in (write_bytes, self.write_bytes)
-            else write_bytes - self.write_bytes,  # type: ignore[operator]
+            "cpu_s": None if cpu_s is None or self.cpu_s is None else round(cpu_s - self.cpu_s, 3),
+            "write_bytes": None,  # `Processes` counts the devices
             "rss_bytes": rss_bytes,
         }
 
 
 class Processes:
-    """Measures the resource use of the client and of the bookies that run on this machine."""
+    """Measures the resource use of the client and of the bookies that run on this machine.
+
+    The bytes written are those of the devices with a process's storage. Bookies that share a device each
+    report all its writes, and their total counts it once.
+    """
 
     def __init__(
         self,
         bookies: Iterable[tuple[BookieId, "psutil.Process | None"]] = (),
         client: "psutil.Process | None" = None,
+        client_devices: Iterable[int] = (),
     ) -> None:
-        """Measure `client`, which defaults to this process, and `bookies`."""
+        """Measure `bookies`, and `client`, which defaults to this process and writes to `client_devices`."""
         import psutil
 
         self._all = [_Process("client", None, client or psutil.Process())]
         self._all += [_Process("bookie", bookie_id, process) for bookie_id, process in bookies]
+        self._client_devices = set(client_devices)
+        self._written_bytes: dict[int, int] = {}
 
     @classmethod
     async def of(cls, client: "BookKeeper", bookie_ids: Iterable[BookieId]) -> "Processes":
@@ -80,11 +97,16 @@ class Processes:
 
     def begin(self) -> None:
         for each in self._all:
-            each.begin()
+            each.cpu_s, _ = each.read_counters(memory=False)
+        self._written_bytes = read_written_bytes()
 
     def result(self, entries: int) -> dict[str, Any]:
         """Return the use since `begin`, per process and in total. A total is None if a value is unknown."""
+        written = partial(written_between, before=self._written_bytes, after=read_written_bytes())
         rows = [each.row() for each in self._all]
+        devices = [find_bookie_devices(each.pids) for each in self._all[1:]]
+        for row, own in zip(rows, [self._client_devices, *devices], strict=True):
+            row["write_bytes"] = written(own)
         bookies = rows[1:]
 
         def total(key: str) -> Any:
@@ -99,7 +121,7 @@ class Processes:
             "bookies_cpu_s": None if cpu_s is None else round(cpu_s, 3),
             "bookies_cpu_us_per_entry": None if cpu_s is None else round(cpu_s * 1e6 / max(1, entries), 2),
             "bookies_rss_bytes": total("rss_bytes"),
-            "bookies_write_bytes": total("write_bytes"),
+            "bookies_write_bytes": written(set().union(*devices)) if all(devices) else None,
             "processes": rows,
         }
 
@@ -139,26 +161,6 @@ def _resident_bytes(family: list["psutil.Process"]) -> int:
                 file_bytes[mapped.path] = max(file_bytes.get(mapped.path, 0), mapped.rss - mapped.anonymous)
             return anonymous_bytes + sum(file_bytes.values())
     return sum(each.memory_info().rss for each in family)
-
-
-def _counters(
-    process: "psutil.Process | None", *, memory: bool = True
-) -> tuple[float | None, int | None, int | None]:
-    """Return the CPU seconds, bytes written and resident bytes, with None where access is denied."""
-    import psutil
-
-    if process is None:
-        return None, None, None
-    try:
-        family = [process, *_index_processes(process)]
-        cpu_s = sum(sum(each.cpu_times()[:2]) for each in family)
-        rss_bytes = _resident_bytes(family) if memory else None  # this takes milliseconds
-    except psutil.Error:
-        return None, None, None
-    try:
-        return cpu_s, sum(each.io_counters().write_bytes for each in family), rss_bytes
-    except psutil.Error:
-        return cpu_s, None, rss_bytes
 
 
 def _listeners() -> dict[int, list[tuple[str, int]]]:

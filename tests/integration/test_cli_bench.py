@@ -1,5 +1,6 @@
 """`bkctl bench` on real bookies: its JSON keys are stable, and it leaves nothing behind."""
 
+import os
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -56,7 +57,8 @@ def test_writes_at_a_rate_over_ledgers_have_stable_keys(bkctl: CommandLine, tmp_
     assert (tmp_path / "hdr").read_text().splitlines()[0].split()[0] == "Value"
 
 
-def test_bookies_of_this_machine_are_found_and_measured(bkctl: CommandLine) -> None:
+def test_bookies_of_this_machine_are_found_and_measured(bkctl: CommandLine, tmp_path: Path) -> None:
+    device = tmp_path.stat().st_dev
     bookies = {row["bookie_id"] for row in bkctl.items("bookie", "list")}
     every_copy = ("-a", "3")  # otherwise the slowest bookie may finish after the measurement
     (row,) = bkctl.items("bench", "write", "-n", "20000", *every_copy)
@@ -66,9 +68,12 @@ def test_bookies_of_this_machine_are_found_and_measured(bkctl: CommandLine) -> N
     assert len({each["pid"] for each in others}) == 3
     for each in others:
         assert each["cpu_s"] > 0
-        assert each["write_bytes"] >= 20_000 * 1024  # the journal, synced
         assert each["rss_bytes"] > 30_000_000
-    assert row["bookies_write_bytes"] == sum(each["write_bytes"] for each in others)
+    assert {each["write_bytes"] for each in others} == {row["bookies_write_bytes"]}  # they share one device
+    if Path(f"/sys/dev/block/{os.major(device)}:{os.minor(device)}").exists():
+        assert row["bookies_write_bytes"] >= 3 * 20_000 * 1024  # the journals, synced
+    else:
+        assert row["bookies_write_bytes"] is None
     assert row["machine"]["file_system"]
 
 
