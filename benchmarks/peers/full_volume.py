@@ -183,6 +183,7 @@ def measure(
             time.sleep(_PAUSE_S)
             bookie.resume()
         row = jvm.answer(call, "ok", seconds + _LATE_S_MAX)["ok"]
+    assert row["added_bytes"], "the bookie has acknowledged no add; --directory keeps its log"
     rewritten = max(0.0, sum(log_bytes.values()) / row["added_bytes"] - 1)
     written = device.counts.since(before).written_bytes / row["added_bytes"]
     freed = None if row["failed_adds"] else written_per_freed(samples, load["live_bytes"], volume_bytes)
