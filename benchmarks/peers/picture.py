@@ -13,7 +13,7 @@ from benchmarks.peers.conditions import rounded
 _WIDTH, _HEIGHT = 720, 360
 _LEFT, _RIGHT, _TOP, _BOTTOM = 70, 650, 40, 290
 _STEPS = 5  # lines of the grid
-_PANEL_WIDTH, _LABEL_WIDTH, _LONGEST_BAR = _WIDTH // 2, 140, 165
+_PANEL_WIDTH, _LABEL_WIDTH, _LONGEST_BAR = _WIDTH // 2, 165, 140
 _BAR, _GAP, _HEADER = 13, 9, 52  # heights
 _SIDE_COLOURS = "#0969da", "#d4a72c"
 
@@ -61,11 +61,11 @@ def chart(title: str, grows: str, labels: Sequence[str], left: Line, right: Line
 
 @dataclass(frozen=True, slots=True)
 class Panel:
-    """One figure of a bar chart. Each of its `rows` has the values of both sides, one for each run."""
+    """One figure of a bar chart. Each of its `rows` has the runs of both sides, or why a side has none."""
 
     title: str
     subtitle: str
-    rows: Mapping[str, Sequence[Sequence[float]]]
+    rows: Mapping[str, Sequence[list[float] | str]]
 
 
 def bar_chart(title: str, sides: tuple[str, str], panels: Sequence[Panel]) -> str:
@@ -83,7 +83,8 @@ def bar_chart(title: str, sides: tuple[str, str], panels: Sequence[Panel]) -> st
 def _panel(panel: Panel, left: int, top: int) -> Iterator[str]:
     yield _text(left + 12, top + 24, panel.title, "start", size=13)
     yield _text(left + 12, top + 40, panel.subtitle, "start", "#57606a", size=11)
-    largest = max((value for sides in panel.rows.values() for runs in sides for value in runs), default=0)
+    bars = [runs for sides in panel.rows.values() for runs in sides if isinstance(runs, list)]
+    largest = max(map(max, bars), default=0)
     scale = _LONGEST_BAR / (largest or 1)
     for number, (label, sides) in enumerate(panel.rows.items()):
         y = top + _HEADER + number * (2 * _BAR + _GAP)
@@ -92,9 +93,9 @@ def _panel(panel: Panel, left: int, top: int) -> Iterator[str]:
             yield from _bar(left + _LABEL_WIDTH, y + side * _BAR, runs, scale, _SIDE_COLOURS[side])
 
 
-def _bar(x: int, y: int, runs: Sequence[float], scale: float, colour: str) -> Iterator[str]:
-    if not runs:
-        yield _text(x, y + 10, "no valid result", "start", size=11)
+def _bar(x: int, y: int, runs: list[float] | str, scale: float, colour: str) -> Iterator[str]:
+    if isinstance(runs, str):
+        yield _text(x, y + 10, runs, "start", size=11)
         return
     median = statistics.median(runs)
     low, high = x + min(runs) * scale, x + max(runs) * scale

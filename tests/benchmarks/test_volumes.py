@@ -81,18 +81,19 @@ def bars_of(rows):
 
 
 def test_the_chart_and_the_page_show_the_same_figures():
-    rows = campaign(result(BKCTL, "backlog", run=2, p99_ms=50, memory_mib=200))
+    rows = campaign(result(BKCTL, "alone", run=2, p99_ms=50, memory_mib=200))
     page = replace_parts((DOCS / "reference/measurements.md").read_text(), report.page_parts(rows))
-    assert "| HDD ledgers | 0 : 0 | 30 : 10 | 50 : 50 | 200 : 1,000 |" in page
+    assert "| HDD ledgers | 30 : 10 | 0 : 0 | 200 : 1,000 |" in page
     widths, labels = zip(*bars_of(rows), strict=True)
-    assert labels == ("30", "10", "50", "50", "200", "1,000")
+    assert labels == ("30", "10", "50", "50")
     assert widths[0] == pytest.approx(3 * widths[1], rel=0.01)
 
 
 @pytest.mark.parametrize("figures", [{"failed_adds": 1}, {"ledgers_read_bytes": 700}, {"error": "killed"}])
 def test_the_chart_has_no_bar_for_a_failed_or_invalid_load(figures):
-    rows = campaign(result(BKCTL, "backlog", p99_ms=1, **figures))
-    assert [label for _, label in bars_of(rows)] == ["10", "50", "1,000"]
+    rows = campaign(result(BKCTL, "alone", p99_ms=1, **figures))
+    assert [label for _, label in bars_of(rows)] == ["10", "50", "50"]
+    assert ("adds failed" if "failed_adds" in figures else "no valid result") in report.chart(rows)
 
 
 def test_the_add_rate_is_judged_against_both_volumes():

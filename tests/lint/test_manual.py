@@ -86,8 +86,8 @@ def table_after(page: Path, heading: str) -> list[list[str]]:
 
 
 def test_the_headline_figures_are_the_measured_ones_of_every_set_up() -> None:
-    columns, *measured = table_after(DOCS / "reference/measurements.md", "| Adds beside a backlog |")
-    titles, *headline = table_after(README, "| Adds beside a backlog |")
+    columns, *measured = table_after(DOCS / "reference/measurements.md", "| One bookie |")
+    titles, *headline = table_after(README, "| One bookie |")
     chosen = [columns.index(title.removesuffix(": bkctl")) for title in titles[1::2]]
     assert set(titles[2::2]) == {"Apache"}
     assert headline == [[row[0], *(x for at in chosen for x in row[at].split(" : "))] for row in measured]

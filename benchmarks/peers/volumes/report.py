@@ -46,14 +46,17 @@ _BACKLOG = {
     "side_mb_per_s": "Backlog reads, MB/s",
     "memory_mib": "Memory, MiB",
 }
+_OVERVIEW = {
+    ("highest-rate", "sustained_mb_per_s"): "Sustained adds, MB/s",
+    ("alone", "p99_ms"): "Steady adds' p99, ms",
+    ("alone", "failed_adds"): "Failed adds",
+    ("alone", "memory_mib"): "Memory, MiB",
+}
 _PANELS = {
-    ("backlog", "p99_ms"): ("p99 of adds beside a backlog", "ms; lower is better"),
-    ("backlog", "side_mb_per_s"): ("Backlog reads beside those adds", "MB/s; higher is better"),
-    ("backlog", "memory_mib"): ("Peak memory under both loads", "MiB; lower is better"),
-    ("highest-rate", "sustained_mb_per_s"): (
-        "Highest sustained rate of adds alone",
-        "MB/s; higher is better",
-    ),
+    ("alone", "p99_ms"): ("p99 of steady adds", "ms; lower is better"),
+    ("highest-rate", "sustained_mb_per_s"): ("Highest sustained rate of adds", "MB/s; higher is better"),
+    ("backlog", "side_mb_per_s"): ("Backlog reads beside steady adds", "MB/s; higher is better"),
+    ("highest-rate", "memory_mib"): ("Peak memory at the highest rate", "MiB; lower is better"),
 }
 _CAPACITIES = {
     ("highest-rate", "sustained_mb_per_s"): "Sustained adds, MB/s",
@@ -135,11 +138,12 @@ class _Cell(NamedTuple):
     def valid(self, key: str) -> float | None:
         return None if any(map(defect, self.runs)) else self.value(key)
 
-    def plotted(self, key: str) -> list[float]:
-        """Return the values for a bar, or none if adds have failed, because those have no latency."""
-        value = self.valid(key)
-        if value is None or self.value("failed_adds"):
-            return []
+    def plotted(self, key: str) -> list[float] | str:
+        """Return the values for a bar, or why there are none. Adds that have failed have no latency."""
+        if (value := self.valid(key)) is None:
+            return "no valid result"
+        if self.value("failed_adds"):
+            return "adds failed"
         return [value] if key in _WORST else [row[key] for row in self.runs]
 
 
@@ -246,6 +250,7 @@ def page_parts(rows: Sequence[Row]) -> dict[str, str]:
     backlog = {("backlog", key): heading for key, heading in _BACKLOG.items()}
     other_loads = {load: title for load, title in STEADY_LOADS.items() if load != "backlog"}
     return {
+        "overview": _by_setup(rows, "One bookie", _OVERVIEW),
         "backlog": _by_setup(rows, "Adds beside a backlog", backlog),
         "steady adds": _by_load(rows, "Steady adds", other_loads, _ADDS),
         "small adds": _by_load(rows, "Adds of 1 KiB", SMALL_LOADS, _COSTS),
@@ -263,6 +268,7 @@ def chart(rows: Sequence[Row]) -> str:
                 _Cell.of(rows, name, load, bookie).plotted(key) for bookie in (BKCTL, APACHE)
             ]
             for name in _setups(rows)
+            if any(row["cell"] == f"{name}/{load}" for row in rows)
         }
         panels.append(Panel(title, subtitle, bars))
     limit_mib = rows[-1]["identity"]["memory_mib"]
