@@ -101,6 +101,12 @@ class DiskExecutor(Executor):
         """Whether a job is queued or running, even an abandoned one."""
         return bool(self._unfinished)
 
+    @property
+    def unfinished(self) -> frozenset[Outcome]:
+        """The jobs that are queued or running."""
+        with self._lock:
+            return frozenset(self._unfinished)
+
     def tick(self) -> None:
         """Advance the age of the running jobs by one."""
         with self._lock:

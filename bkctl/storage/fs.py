@@ -100,6 +100,9 @@ class Fs(Protocol):
     def allocated_bytes(self, fd: int) -> int:
         """Return the space that the file occupies, which excludes its holes."""
 
+    def link_count(self, fd: int) -> int:
+        """Return the number of names that the file has."""
+
     def truncate(self, fd: int, size_bytes: int) -> None: ...
 
     def allocate(self, fd: int, offset: int, size_bytes: int) -> None:
@@ -253,6 +256,9 @@ class OsFs:
 
     def allocated_bytes(self, fd: int) -> int:
         return 512 * os.fstat(fd).st_blocks
+
+    def link_count(self, fd: int) -> int:
+        return os.fstat(fd).st_nlink
 
     def truncate(self, fd: int, size_bytes: int) -> None:
         os.ftruncate(fd, size_bytes)

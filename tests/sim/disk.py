@@ -263,6 +263,9 @@ class SimFs:
     def allocated_bytes(self, fd: int) -> int:
         return allocated_bytes(self._open[fd][0].data)
 
+    def link_count(self, fd: int) -> int:
+        return sum(file is self._open[fd][0] for file in self.disk.names.values())
+
     def truncate(self, fd: int, size_bytes: int) -> None:
         file, path = self._open[fd]
         self.disk.change("truncate", path)

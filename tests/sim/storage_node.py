@@ -41,7 +41,7 @@ KEY = bytes(range(20))
 class InlineExecutor(Executor):
     """A `DiskExecutor` that runs each job immediately in the caller's thread, so that none ages."""
 
-    busy, oldest_ticks = False, 0
+    busy, oldest_ticks, unfinished = False, 0, frozenset()
 
     def __init__(self, _threads_max: int = 1, _name: str = "") -> None:
         self.tick = self.note_progress = self.abandon = lambda: None
