@@ -3,7 +3,7 @@
     header[1024] | entry* | ledgers map (sealed logs only)
 
     header       `BKLO` | version i32 | ledgers map offset i64 | ledgers count i32
-                 | `mapc` | CRC32 i32 | zeros
+                 | `mapc` | CRC32 i32 | `hole` | hole bytes i32 | zeros
     entry        size i32 | ledger id i64 | entry id i64 | ...         size counts what follows it
     ledgers map  batches of <= 10,000 ledgers, each shaped as an entry of ledger -1, entry -2:
                  size i32 | -1 i64 | -2 i64 | n i32 | n * (ledger id i64, bytes i64)
@@ -21,6 +21,13 @@ header and records, of which those with a negative entry id are skipped. A fille
 log is sealed, the filler records how many bytes belong to no entry in the ledgers map:
 
     filler       508 i32 | -1 i64 | -0x2000 i64 | bytes i64 | zeros
+
+In a sealed log, a *hole filler* can replace consecutive dead records, so that its inside can be deallocated:
+
+    hole filler  size i32 | -1 i64 | -3 i64 | CRC32 i32 | anything     the CRC covers its position and size
+
+The ledgers map never changes, so it then lists bytes that the log no longer has. Only such a log has the tag
+`hole`, and the number after it is at least the size of all its hole fillers.
 
 Source: upstream DefaultEntryLogger, EntryLogMetadata.
 """
@@ -44,12 +51,14 @@ SIZE_BYTES = 4  # the size field in front of an entry
 ENTRY_BYTES_MIN = 16  # the two ids
 ENTRY_BYTES_MAX = 128 << 20  # far above what a bookie accepts
 FILLER_BYTES = journal.SECTOR_BYTES  # follows the header of a log that was a journal
+HOLE_FILLER_BYTES_MAX = 4 << 20  # upstream's direct I/O reader loads a whole record
 
 # The values below are part of the on-disk format and must not change.
 _MAGIC = b"BKLO"
 _VERSION = 1
 _MAP_VERSION_MIN = 1  # version 0 has no ledgers map
 MAP_IDS = (-1, -2)  # a batch of the ledgers map has these ids in place of ledger id and entry id
+HOLE_IDS = (-1, -3)
 _MAP_BATCH_LEDGERS = 10_000
 PADDING_BYTE = 0xF0
 PADDING_ALIGNMENT = 4096
@@ -61,6 +70,11 @@ _SEAL = Struct(">qi")
 _CHECKSUM_TAG = b"mapc"
 _CHECKSUM = Struct(">4sI")  # follows the seal
 CHECKSUM_END = _HEADER.size + _CHECKSUM.size
+_HOLES_TAG = b"hole"
+_HOLES = Struct(">4sI")  # follows the checksum
+HOLES_END = CHECKSUM_END + _HOLES.size
+HOLE_HEAD = Struct(">iqqI")  # size, HOLE_IDS, CRC32
+_HOLE_RANGE = Struct(">qq")
 ENTRY_HEAD = Struct(">iqq")  # size, ledger id, entry id
 MAP_HEAD = Struct(">iqqi")  # size, MAP_IDS, number of pairs
 MAP_PAIR = Struct(">qq")  # ledger id, bytes of its entries
@@ -86,7 +100,7 @@ class Header:
     """The header of an entry log.
 
     `ledgers_map_offset` is 0 until the log is sealed. `is_journal` means that the file still has a journal's
-    header. `map_checksum` is None in logs that upstream sealed.
+    header. `map_checksum` is None in logs that upstream sealed. `hole_bytes` is 0 if there are no holes.
     """
 
     version: int = _VERSION
@@ -94,6 +108,7 @@ class Header:
     ledgers_count: int = 0
     is_journal: bool = False
     map_checksum: int | None = None
+    hole_bytes: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -148,6 +163,36 @@ def unpack_filler(data: bytes) -> int:
     return other_bytes if ids == [FILLER_BYTES - SIZE_BYTES, -1, journal.RecordKind.FENCE] else 0
 
 
+def pack_holes(map_checksum: int, hole_bytes: int) -> tuple[bytes, int]:
+    """Return the (bytes, position) to write into the header before the log gets further hole fillers."""
+    return _CHECKSUM.pack(_CHECKSUM_TAG, map_checksum) + _HOLES.pack(_HOLES_TAG, hole_bytes), FIELDS_END
+
+
+def pack_hole_head(start: int, end: int) -> bytes:
+    """Return the head of a hole filler that replaces the records from `start` to `end`."""
+    return HOLE_HEAD.pack(end - start - SIZE_BYTES, *HOLE_IDS, zlib.crc32(_HOLE_RANGE.pack(start, end)))
+
+
+def is_hole_head(data: bytes, position: int) -> bool:
+    """Return whether these bytes from `position` on begin with the intact head of a hole filler."""
+    size = int.from_bytes(data[:SIZE_BYTES])
+    is_plausible = HOLE_HEAD.size <= SIZE_BYTES + size <= HOLE_FILLER_BYTES_MAX
+    return is_plausible and data.startswith(pack_hole_head(position, position + SIZE_BYTES + size))
+
+
+def scan_fillers(read: Read, start: int, end: int) -> Iterator[tuple[int, int, bool]]:
+    """Yield the start and end of each consecutive filler in a range, and whether it is a hole filler."""
+    while end - start >= ENTRY_HEAD.size and len(head := read(start, HOLE_HEAD.size)) >= ENTRY_HEAD.size:
+        size, ledger_id, entry_id = ENTRY_HEAD.unpack_from(head)
+        is_hole, following = is_hole_head(head, start), start + SIZE_BYTES + size
+        if ledger_id != -1 or size < ENTRY_BYTES_MIN or following > end:
+            return
+        if (ledger_id, entry_id) == HOLE_IDS and not is_hole:
+            return
+        yield start, following, is_hole
+        start = following
+
+
 def unpack_header(data: bytes) -> Header:
     """Decode a header. Raises CorruptDataError if it is too short or has an unknown magic or version."""
     if len(data) < _HEADER.size:
@@ -160,8 +205,12 @@ def unpack_header(data: bytes) -> Header:
         raise CorruptDataError(f"entry log header: magic {magic!r} is not {_MAGIC!r}")
     if not 0 <= version <= _VERSION:
         raise CorruptDataError(f"entry log header: version {version} is unknown")
-    tag, checksum = _CHECKSUM.unpack_from(data.ljust(HEADER_BYTES, b"\0"), _HEADER.size)
-    return Header(version, offset, count, map_checksum=checksum if tag == _CHECKSUM_TAG else None)
+    data = data.ljust(HEADER_BYTES, b"\0")
+    tag, checksum = _CHECKSUM.unpack_from(data, FIELDS_END)
+    if tag != _CHECKSUM_TAG:
+        return Header(version, offset, count)
+    tag, hole_bytes = _HOLES.unpack_from(data, CHECKSUM_END)
+    return Header(version, offset, count, False, checksum, hole_bytes if tag == _HOLES_TAG else 0)
 
 
 def pack_location(log_id: int, position: int) -> int:
@@ -257,8 +306,8 @@ def unpack_ledgers_map(data: bytes, header: Header) -> dict[int, int]:
     return sizes
 
 
-def read_ledgers_map(sizes: MutableMapping[int, int], data: bytes, header: Header) -> None:
-    """Decode a ledgers map into `sizes`; see `unpack_ledgers_map`.
+def read_ledgers_map(sizes: MutableMapping[int, int], data: bytes, header: Header) -> int:
+    """Decode a ledgers map into `sizes`, and return its checksum; see `unpack_ledgers_map`.
 
     Raises:
         CorruptDataError: The log is not sealed, or its map is corrupt. A `scan` can rebuild the map.
@@ -281,8 +330,10 @@ def read_ledgers_map(sizes: MutableMapping[int, int], data: bytes, header: Heade
         at = end
     if not sizes or len(sizes) != header.ledgers_count:
         raise CorruptDataError(f"ledgers map: {len(sizes)} ledgers, the header has {header.ledgers_count}")
-    if header.map_checksum not in (None, zlib.crc32(data[:at])):
+    checksum = zlib.crc32(data[:at])
+    if header.map_checksum not in (None, checksum):
         raise CorruptDataError("ledgers map: checksum mismatch")
+    return checksum
 
 
 def unpack_entry_size(window: bytes, at: int, ledger_id: int, entry_id: int) -> int:

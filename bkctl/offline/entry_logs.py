@@ -16,6 +16,7 @@ from bkctl.offline.digests import KnownDigests, digest_matches
 from bkctl.offline.files import Read, open_read_only
 from bkctl.storage.entry_log import log_ids
 from bkctl.storage.fs import OsFs
+from bkctl.storage.sparse import punched_bytes, space_of
 
 _ENTRY_BYTES_MAX = 128 << 20  # as in formats.journal: far more than a bookie accepts
 _MAP_LEDGER_BYTES_MAX = 40  # per ledger in the map, if each has its own batch
@@ -27,7 +28,7 @@ _COUNTED_ENTRIES = 4_096
 class LogFile:
     """An entry log file with its `header`, or else an `error`.
 
-    Both are None for an empty, preallocated file.
+    Both are None for an empty, preallocated file. `space_bytes` is its size without the holes.
     """
 
     path: Path
@@ -35,6 +36,12 @@ class LogFile:
     size_bytes: int
     header: Header | None
     error: str | None
+    space_bytes: int
+
+    @property
+    def is_mapped(self) -> bool:
+        """Whether a ledgers map should list exactly its entries, which a hole rules out."""
+        return self.sealed and self.header is not None and not self.header.hole_bytes
 
     @property
     def sealed(self) -> bool:
@@ -56,9 +63,8 @@ def _listed(path: Path) -> LogFile | None:
     except NotFoundError, FileNotFoundError:
         return None
     except OSError as exc:
-        return LogFile(
-            path, fmt.parse_file_name(path.name), path.stat().st_size, None, exc.strerror or str(exc)
-        )
+        status, error = path.stat(), exc.strerror or str(exc)
+        return LogFile(path, fmt.parse_file_name(path.name), status.st_size, None, error, space_of(status))
 
 
 def log_file(path: Path) -> LogFile:
@@ -69,7 +75,8 @@ def log_file(path: Path) -> LogFile:
             header = fmt.unpack_header(read(0, fmt.HEADER_BYTES)) if size_bytes else None
         except CorruptDataError as exc:
             error = str(exc)
-    return LogFile(path, fmt.parse_file_name(path.name), size_bytes, header, error)
+    space_bytes = size_bytes - (punched_bytes(OsFs(), path) if header and header.hole_bytes else 0)
+    return LogFile(path, fmt.parse_file_name(path.name), size_bytes, header, error, space_bytes)
 
 
 def read_ledgers_map(read: Read, file_bytes: int, header: Header) -> dict[int, int]:

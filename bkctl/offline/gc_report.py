@@ -122,7 +122,7 @@ def simulate(reports: Sequence[LogUsageReport], thresholds: GcThresholds) -> lis
     for report in collectable:
         if report.verdict is not LogVerdict.DEAD and report.log.log_id is not None:
             by_directory.setdefault(report.log.path.parent, {})[report.log.log_id] = report.usage
-    steps = [GcStep("dead", None, len(dead), sum(report.log.size_bytes for report in dead), 0, 0)]
+    steps = [GcStep("dead", None, len(dead), sum(report.log.space_bytes for report in dead), 0, 0)]
     for name, ratio in (("minor", thresholds.minor), ("major", thresholds.major)):
         usages: list[LogUsage] = []
         new_logs = 0
@@ -147,8 +147,15 @@ def _report(log: LogFile, stored: set[int], thresholds: GcThresholds) -> LogUsag
     except (CorruptDataError, OSError) as exc:
         return LogUsageReport(log, LogUsage(0, 0), {}, frozenset(), LogVerdict.DAMAGED, str(exc))
     live = frozenset(stored.intersection(metadata.ledger_bytes))
-    usage = LogUsage(metadata.total_bytes, sum(metadata.ledger_bytes[i] for i in live))
-    return LogUsageReport(log, usage, metadata.ledger_bytes, live, _verdict(usage, thresholds))
+    sizes, punched_bytes = metadata.ledger_bytes, log.size_bytes - log.space_bytes
+    usage = LogUsage.of(metadata.total_bytes - punched_bytes, sum(sizes[i] for i in live), 0)
+    if usage.garbage_bytes < (dead_bytes := metadata.remaining_bytes - usage.live_bytes):
+        # Only a scan could tell whose bytes the holes have left, so the deleted ledgers share them.
+        left = {
+            i: size if i in live else size * usage.garbage_bytes // dead_bytes for i, size in sizes.items()
+        }
+        sizes = {i: size for i, size in left.items() if size}
+    return LogUsageReport(log, usage, sizes, live, _verdict(usage, thresholds))
 
 
 def _verdict(usage: LogUsage, thresholds: GcThresholds) -> LogVerdict:

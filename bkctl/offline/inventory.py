@@ -17,6 +17,7 @@ from bkctl.formats.directory_record import RECORD_NAME
 from bkctl.formats.journal import GUARD_NAME
 from bkctl.offline.cookies import VERSION_NAME
 from bkctl.offline.directories import BookieDirectories
+from bkctl.storage.sparse import space_of
 
 
 class FileType(enum.StrEnum):
@@ -33,7 +34,10 @@ class FileType(enum.StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class BookieFile:
-    """One file of a bookie. `file_id` is the journal, entry log or ledger id in its name, if any."""
+    """One file of a bookie. `file_id` is the journal, entry log or ledger id in its name, if any.
+
+    The size of an entry log excludes its holes.
+    """
 
     path: Path
     type: FileType
@@ -62,10 +66,11 @@ def bookie_files(directories: BookieDirectories) -> Iterator[BookieFile]:
         for path in _files_below(directory):
             relative = path.relative_to(directory).as_posix()
             try:
-                size_bytes = path.lstat().st_size
+                status = path.lstat()
             except FileNotFoundError:
                 continue
             file_type, file_id = _type_and_id(relative)
+            size_bytes = space_of(status) if file_type is FileType.ENTRYLOG else status.st_size
             yield BookieFile(path, file_type, size_bytes, file_id)
 
 

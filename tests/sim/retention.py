@@ -27,6 +27,7 @@ from bkctl.server.gc.thread import GcThread
 from bkctl.server.requests import memory_limiter
 from bkctl.server.start_stop import BookieServer
 from bkctl.storage.device.scheduler import IoClass
+from bkctl.storage.sparse import space_of
 from bkctl.types import DigestType, LedgerMetadata, MetadataState, Segment
 from tests.support.embedded_bookie import KEY, Wire, metadata_store, read, running_bookie
 from tests.support.packing import pack_entries
@@ -60,7 +61,7 @@ class LogVolume(Volume):
     def used_bytes(self) -> int:
         currents = self.root.glob("*/current")
         files = (each for current in currents for each in os.scandir(current) if each.is_file())
-        return self.foreign_bytes + sum({each.inode(): each.stat().st_size for each in files}.values())
+        return self.foreign_bytes + sum({each.inode(): space_of(each.stat()) for each in files}.values())
 
 
 @dataclass
@@ -222,7 +223,9 @@ def slow_watchdogs() -> Iterator[None]:
 
 
 @contextmanager
-def retention(home: Path, disks: int, seed: int = 0) -> Iterator[tuple[asyncio.Runner, Retention]]:
+def retention(
+    home: Path, disks: int, seed: int = 0, *, holes: bool = False
+) -> Iterator[tuple[asyncio.Runner, Retention]]:
     """Yield the runner of a simulated machine, and the workload of its bookie."""
     real_advance, share = GcThread.advance, 1.0
 
@@ -243,5 +246,6 @@ def retention(home: Path, disks: int, seed: int = 0) -> Iterator[tuple[asyncio.R
         stack.enter_context(patch.object(Backpressure, "limit_adds"))
         stack.enter_context(patch.object(read_only, "_BYTES_PER_S_MAX", read_only._BYTES_PER_S_MAX / _SCALE))
         fs, runner = stack.enter_context(small_disks()), stack.enter_context(simulated_machine())
+        fs.has_holes = holes
         runner.get_loop()._clock._deadline_s = math.inf
         yield runner, Retention(home, fs, disks, seed)

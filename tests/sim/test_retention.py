@@ -11,6 +11,7 @@ from tests.sim.retention import DISK_BYTES, HOUR_S, retention
 MONTH = [pytest.mark.long, pytest.mark.timeout(7200)]
 
 
+@pytest.mark.parametrize(("holes", "live_share"), [(False, 0.7), (True, 0.8)], ids=["copies", "holes"])
 @pytest.mark.parametrize(
     ("disks", "days"),
     [
@@ -19,15 +20,15 @@ MONTH = [pytest.mark.long, pytest.mark.timeout(7200)]
         pytest.param(3, 30, marks=MONTH),
     ],
 )
-def test_no_add_is_rejected_with_live_data_at_70_percent_of_the_disk(tmp_path, disks, days):
-    with retention(tmp_path, disks) as (runner, load):
+def test_no_add_is_rejected_while_the_live_data_fits(tmp_path, disks, days, holes, live_share):
+    with retention(tmp_path, disks, holes=holes) as (runner, load):
 
         async def run():
             async with load.running():
-                await load.fill(0.7)
+                await load.fill(live_share)
             for _ in range(days):
                 async with load.running():
-                    await load.run_day(live_share_max=0.7)
+                    await load.run_day(live_share_max=live_share)
             async with load.running():
                 await load.check_entries()
 
@@ -35,7 +36,7 @@ def test_no_add_is_rejected_with_live_data_at_70_percent_of_the_disk(tmp_path, d
     outcome = load.outcome
     print(f"highest usage {outcome.usage_max:.0%}, copied {outcome.copied_bytes / outcome.added_bytes:.2f}")
     assert outcome.rejected_adds == 0
-    assert mean(outcome.live_shares) > 0.68
+    assert mean(outcome.live_shares) > live_share - 0.02
     assert outcome.added_bytes > days * disks * DISK_BYTES / 2
 
 

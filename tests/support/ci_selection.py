@@ -48,6 +48,7 @@ LONG: Features = {
         ],
         "integration/test_promised_space.py": ["test_generated_layouts[1]"],
         "integration/test_small_volume.py": [],
+        "integration/test_holes.py": [],
         "integration/test_grown_write_cache.py": [],
     },
     "Crashes and restarts": {
@@ -244,6 +245,7 @@ INTEROP: Features = {
     "Disk formats": {
         "interop/test_disks.py": ["test_everything_is_there_after_orderly_changes_of_hands"],
         "interop/test_disks_bkctl_gc.py": [],
+        "interop/test_disks_holes.py": [],
         "interop/test_disks_java_tools.py": [],
     },
     "Storage conversion": {

@@ -27,6 +27,11 @@ def delete_dead(collector: DirectoryCollector) -> list[int]:
     return [size for log_id in collector.dead_logs() if (size := run_to_end(collector.delete_dead(log_id)))]
 
 
+def punch_all(collector: DirectoryCollector) -> int:
+    """Punch holes wherever that is worthwhile, and return their size. A refresh must follow."""
+    return sum(run_to_end(collector.punch(log_id)) for log_id in collector.compactable_logs())
+
+
 def compact_all(
     collector: DirectoryCollector, ratio: float, log_bytes: int, usable_bytes: int = 1 << 40, **settings
 ) -> list[CompactionResult]:

@@ -42,10 +42,17 @@ class Volume:
 
 
 class SmallDisks(OsFs):
-    """Reports the sizes of its volumes. It does not enforce them, so no write fails."""
+    """Reports the sizes of its volumes. It does not enforce them, so no write fails.
+
+    Unless a test sets `has_holes`, only compactions free the garbage in logs that have live entries.
+    """
 
     def __init__(self) -> None:
         self.volumes: list[Volume] = []
+        self.has_holes = False
+
+    def punch_hole(self, fd: int, offset: int, size_bytes: int) -> bool:
+        return self.has_holes and super().punch_hole(fd, offset, size_bytes)
 
     def mount(self, root: Path, total_bytes: int) -> Volume:
         self.volumes.append(volume := Volume(root, total_bytes))

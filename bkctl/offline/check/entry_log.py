@@ -3,7 +3,7 @@
 An entry log has no checksums of its own. The check detects an invalid header, invalid sizes, stray bytes
 between entries, and digest mismatches. In a sealed log it also compares each ledger's bytes with the map. A
 crash truncates the log that was being written, which leaves no map and a "torn tail". Anything else is
-corruption.
+corruption. The map may list more than the log has, as far as intact hole fillers explain that.
 
 See `formats.entry_log`.
 """
@@ -28,7 +28,7 @@ from bkctl.offline.corruption import (
 from bkctl.offline.digests import DigestCheck, KnownDigests
 from bkctl.offline.entry_logs import read_ledgers_map
 from bkctl.offline.entry_search import RECORD_BYTES_MIN, next_entry, reclassify_torn
-from bkctl.offline.files import Read, data_end, next_nonzero, open_read_only
+from bkctl.offline.files import Read, data_end, file_status, next_nonzero, open_read_only
 from bkctl.runtime.text import count_of
 from bkctl.storage.fs import OsFs
 from bkctl.storage.journal.files import torn_tail_start
@@ -103,6 +103,19 @@ def verify(path: Path, known: KnownDigests, found: EntryCallback | None = None) 
     return report
 
 
+def verify_in_use(path: Path, known: KnownDigests, found: EntryCallback) -> LogReport:
+    """Verify a log as `verify` does, and again if a running bookie has punched it meanwhile."""
+    while True:
+        before = file_status(path).st_ctime_ns
+        report = verify(path, known, found)
+        if (
+            report.state is not LogState.DAMAGED
+            or not report.sealed
+            or file_status(path).st_ctime_ns == before
+        ):
+            return report
+
+
 _MAGIC = fmt.pack_header()[:4]
 
 
@@ -139,6 +152,7 @@ class _Check:
         self._window = b"", 0  # the last bytes read, and their position
         self._pieces: list[tuple[int, int]] = []  # (position of a window, number of entries before it)
         self._last_position: int | None = None  # of the last entry's size field, until a non-entry follows
+        self._hole_bytes = 0
         self._map_at: int | None = None  # where a ledgers map was found
         self._end = file_bytes  # end of the entries, if the header specifies it
 
@@ -180,6 +194,7 @@ class _Check:
                 )
             return
         fields_end = fmt.FIELDS_END if header.map_checksum is None else fmt.CHECKSUM_END
+        fields_end = fmt.HOLES_END if header.hole_bytes else fields_end
         found = first_nonzero(head[fields_end:])
         if found is not None:
             at = fields_end + found
@@ -330,7 +345,11 @@ class _Check:
         if (ledger_id, entry_id) == fmt.MAP_IDS:
             self._map_at = position
             return self._end
-        filler = ledger_id == -1  # in a log written with direct I/O, or a former journal
+        if (ledger_id, entry_id) == fmt.HOLE_IDS:
+            if not fmt.is_hole_head(data, position):
+                return Corruption(position, position, "the filler of a hole does not match its checksum")
+            self._hole_bytes += fmt.SIZE_BYTES + size
+        filler = ledger_id == -1  # also in a log written with direct I/O, and in a former journal
         is_journal = self._header is None or self._header.is_journal  # without a header, either is possible
         if (filler or (is_journal and ledger_id >= 0)) and position + fmt.SIZE_BYTES + size <= self._end:
             return position + fmt.SIZE_BYTES + int(size)
@@ -387,9 +406,11 @@ class _Check:
         corrupt_ledgers = {corruption.ledger_id for corruption in self._digests.damages}
         found_bytes = {ledger_id: ledger.size_bytes for ledger_id, ledger in self._ledgers.items()}
         unmapped = {i: n for i, n in found_bytes.items() if i not in ledgers_map and not self._known_bad(i)}
+        lacking_bytes = sum(max(0, size - found_bytes.get(i, 0)) for i, size in ledgers_map.items())
+        is_punched = not structural and lacking_bytes <= min(self._hole_bytes, header.hole_bytes)
         for index, (ledger_id, mapped_bytes) in enumerate(ledgers_map.items()):
             found = found_bytes.get(ledger_id, 0)
-            if found == mapped_bytes or (was_journal and found > mapped_bytes):
+            if found == mapped_bytes or (was_journal if found > mapped_bytes else is_punched):
                 continue
             twin = next((i for i, size in unmapped.items() if not found and size == mapped_bytes), None)
             if twin is not None:
@@ -442,11 +463,14 @@ class _Check:
             if len(head) < fmt.ENTRY_HEAD.size:
                 break
             size, ledger_id, _ = fmt.ENTRY_HEAD.unpack(head)
-            if size < fmt.ENTRY_BYTES_MIN or ledger_id < 0:
+            if size < fmt.ENTRY_BYTES_MIN or (ledger_id < 0 and not self._is_hole(at)):
                 break
             at += fmt.SIZE_BYTES + size
-            count += 1
+            count += ledger_id >= 0
         return count
+
+    def _is_hole(self, position: int) -> bool:
+        return fmt.is_hole_head(self._read(position, fmt.HOLE_HEAD.size), position)
 
     def _add(self, corruption: Corruption) -> None:
         if len(self._report.damages) < CORRUPTIONS_MAX:

@@ -122,7 +122,7 @@ def _ledgers(log: LogFile) -> Mapping[int, int]:
         raise CorruptDataError(f"{log.path}: {log.error}")
     if log.header is None:  # preallocated
         return {}
-    if log.sealed:
+    if log.is_mapped:
         try:
             with open_read_only(log.path) as (read, size_bytes):
                 return read_ledgers_map(read, size_bytes, log.header)

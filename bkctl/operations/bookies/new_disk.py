@@ -20,6 +20,7 @@ from bkctl.runtime.advice import Command, join_quoted
 from bkctl.runtime.paths import is_regular_file, path_exists
 from bkctl.runtime.text import format_bytes
 from bkctl.server.mounts import mounted_points
+from bkctl.storage.sparse import space_of
 
 
 def describe_new_disk(cookie: Cookie, settings: BookieSettings, conf: Path | None) -> Iterator[str]:
@@ -43,7 +44,7 @@ def describe_new_disk(cookie: Cookie, settings: BookieSettings, conf: Path | Non
 
 def _move(old: str, new: str) -> Iterator[str]:
     old, new = os.path.abspath(old), os.path.abspath(new)
-    usable_bytes = _free_bytes(old) + sum(each.lstat().st_size for each in Path(old, CURRENT).rglob("*"))
+    usable_bytes = _free_bytes(old) + sum(space_of(each.lstat()) for each in Path(old, CURRENT).rglob("*"))
     if (gain_bytes := _free_bytes(new) - usable_bytes) <= 0:
         yield f"Moving {old} to the new disk would gain no space."
         return

@@ -7,6 +7,7 @@ Cheap space comes first:
 | Journal backups | beyond journalMaxBackups | deleted before it begins |
 | Deleted ledgers and dead entry logs | every gcWaitTime | more often, and as the headroom is used up |
 | Moved replicas | every gcOverreplicatedLedgerWaitTime | more often, while the searches find some |
+| Large pieces of deleted ledgers | holes, whenever their log would be compacted | holes at once |
 | Sparse entry logs | on the schedules of both kinds, yielding to clients | at once, denser ones, and faster |
 
 A compaction takes the logs with the lowest live share, because they free the most for each byte copied. It
@@ -30,6 +31,7 @@ from bkctl.runtime.advice import Command
 from bkctl.server.gc.policy import CompactionType, GcPolicy
 from bkctl.server.gc.pressure import Disk
 from bkctl.storage.device.scheduler import STEP_BYTES_MAX
+from bkctl.storage.gc.holes import NEW_SHARE_MIN
 from bkctl.storage.gc.log_usage import LogUsage
 from bkctl.storage.gc.ranking import Candidate, group_small, group_sources
 from bkctl.storage.gc.records import BATCH_BYTES, ENTRY_COST_BYTES
@@ -41,6 +43,7 @@ MINOR, MAJOR = CompactionType.MINOR, CompactionType.MAJOR
 _COLLECTION_INTERVAL_S = 300.0, 10.0
 _MOVED_INTERVAL_S = 3600.0, 60.0
 _LIVE_SHARE_MAX = 0.5, 0.95  # of a log that is compacted; at 0.95, 19 bytes are copied to free one
+_GARBAGE_SHARE_MIN = 0.25, NEW_SHARE_MIN  # of a log that gets holes
 
 _COLLECTION_INTERVAL_S_MIN = 0.25
 _HEADROOM_PER_COLLECTION = 1 / 3  # the share that adds may use before deleted ledgers are searched again
@@ -312,6 +315,17 @@ def ratio_of(policy: GcPolicy, kind: CompactionType, disk: Disk) -> float:
     if kind is MINOR or compaction.is_ratio_fixed:
         return compaction.ratio
     return max(compaction.ratio, urgent_ratio(disk))
+
+
+def holes_ratio(policy: GcPolicy, state: DirectoryState) -> float:
+    """Return the live share below which a log gets holes now.
+
+    While there is space, holes only take the place of compactions, because a log that dies as a whole needs
+    no reads and fragments nothing. Under pressure, no setting delays them, but a pause does.
+    """
+    goal, pressure = choose_goal(policy, state), state.disk.pressure
+    is_early = pressure > 0 and MAJOR not in state.paused
+    return max(goal.ratio if goal else 0.0, 1 - _between(_GARBAGE_SHARE_MIN, pressure) if is_early else 0.0)
 
 
 def should_end_log(

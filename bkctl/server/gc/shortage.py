@@ -63,14 +63,14 @@ def returning_bytes(
     )
 
 
-def freeable_bytes(logs: Iterable[tuple[LogUsage, Mapping[int, int]]], ratio: float) -> Counter[int]:
-    """Return what each deleted ledger can free, given each log with the bytes of the deleted ledgers in it.
+def freeable_bytes(logs: Iterable[tuple[LogUsage, Mapping[int, int], float]]) -> Counter[int]:
+    """Return what each deleted ledger can free, given each log with their bytes in it and its threshold.
 
-    A log counts only if it would be dead without them, or be compacted with the threshold `ratio`. If only
-    they keep its garbage from being freed, that garbage is divided among them.
+    A log counts only if it would be dead without them, or be below that threshold. If only they
+    keep its garbage from being freed, that garbage is divided among them.
     """
     sizes = Counter[int]()
-    for usage, deleted in logs:
+    for usage, deleted, ratio in logs:
         deleted_bytes = sum(deleted.values())
         if deleted_bytes and _is_freed(LogUsage(usage.total_bytes, usage.live_bytes - deleted_bytes), ratio):
             freed_bytes = deleted_bytes + (0 if _is_freed(usage, ratio) else usage.garbage_bytes)

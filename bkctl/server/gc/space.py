@@ -15,6 +15,7 @@ from bkctl.server.gc.survey import Survey
 from bkctl.server.own_files import measure_files
 from bkctl.storage.fs import Fs
 from bkctl.storage.index import ENTRY_LOG_METADATA_NAME, LEDGERS_NAME, LOCATIONS_NAME
+from bkctl.storage.sparse import space_of
 
 _UNFINISHED = ".compacting"
 _SAME_TIME_S = 60.0  # the compactions of several directories that start this close together count as one
@@ -22,7 +23,7 @@ _SAME_TIME_S = 60.0  # the compactions of several directories that start this cl
 
 @dataclass(frozen=True, slots=True)
 class FileBytes:
-    """The sizes of the files of a ledger directory and its index.
+    """The space of the files of a ledger directory and its index.
 
     Attributes:
         logs: The entry logs, including `in_journals`.
@@ -62,7 +63,7 @@ def _measure(current: Path, index_current: Path, in_journals: Mapping[int, int])
         for name in os.listdir(current):
             if name.endswith((".log", _UNFINISHED)) and name not in linked:
                 with suppress(FileNotFoundError):  # the bookie has just deleted it
-                    sizes[name] = os.stat(current / name).st_size
+                    sizes[name] = space_of(os.stat(current / name))
     unfinished = [name for name in sizes if name.endswith(_UNFINISHED)]
     for name in unfinished:  # at its end, a compaction links the output under its final name
         sizes.pop(name.removesuffix(_UNFINISHED), None)

@@ -18,6 +18,7 @@ class GcPhase(enum.StrEnum):
     DELETING_LEDGERS = "deleting ledgers"
     READING_LOGS = "reading entry logs"
     DELETING_LOGS = "deleting entry logs"
+    PUNCHING = "punching holes"
     COMPACTING = "compacting"
 
 

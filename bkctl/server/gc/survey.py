@@ -21,6 +21,7 @@ class Survey:
 
     Attributes:
         ranked: The closed logs that may be compacted and have garbage; see `ranking.rank`.
+        punchable: Those in which holes are worth trying, ranked by their plain live share.
         smallest: Those that may be merged, with or without garbage; see `ranking.smallest`.
         repaired: The corrupt logs that can be rewritten.
         open_logs: The logs that still receive entries.
@@ -39,6 +40,7 @@ class Survey:
     smallest: Sequence[Candidate] = ()
     deleted_log_bytes: int = 0
     after_deletions: "Survey | None" = None
+    punchable: Sequence[Candidate] = ()
 
     @property
     def garbage_bytes(self) -> int:
@@ -65,13 +67,15 @@ class Reserves:
 
 def logs_with(
     collector: DirectoryCollector, open_logs: Mapping[int, LedgerBytes], ledger_ids: Set[int]
-) -> Iterator[tuple[LogUsage, Mapping[int, int]]]:
-    """Yield the usage of the logs of a refreshed directory, with the bytes of these ledgers in each."""
+) -> Iterator[tuple[LogUsage, Mapping[int, int], bool]]:
+    """Yield each log's usage, the bytes of these ledgers in it, and whether holes may free them."""
     assert collector.usage is not None
     for log_id, sizes in collector.usage.bytes_by_log(ledger_ids, reads_maps=True):
-        yield collector.usage.logs[log_id], sizes
+        usage = collector.usage.logs[log_id]
+        after = replace(usage, live_bytes=usage.live_bytes - sum(sizes.values()))
+        yield usage, sizes, collector.may_punch(log_id, after)
     for log_id, usage in usage_of_open_logs(open_logs, collector.storage).items():
-        yield usage, collector.storage.superseded.deduct(log_id, open_logs[log_id].select(ledger_ids))
+        yield usage, collector.storage.superseded.deduct(log_id, open_logs[log_id].select(ledger_ids)), False
 
 
 def take_survey(
@@ -103,6 +107,7 @@ def take_survey(
         moved_bytes=sum(bytes_by_log(each for each in moved if each in storage.ledgers).values()),
         retained_bytes=sum(bytes_by_log(set(storage.retained)).values()),
         smallest=ranking.smallest(compactable),
+        punchable=ranking.rank({i: each for i, each in compactable.items() if collector.may_punch(i, each)}),
     )
     if not (deleted_bytes := bytes_by_log(deleted.tolist())):
         return survey

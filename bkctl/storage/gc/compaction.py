@@ -47,6 +47,9 @@ from functools import cache, partial
 from itertools import chain, filterfalse
 from pathlib import Path
 
+import numpy as np
+from numpy.typing import NDArray
+
 from bkctl.errors import CorruptDataError
 from bkctl.formats import entry_log as fmt
 from bkctl.formats import index as index_format
@@ -62,6 +65,7 @@ from bkctl.storage.gc.log_usage import (
     EntryLogUsage,
     Scan,
     has_map_checksum,
+    read_header,
     read_log,
     scan_log,
     scan_metadata,
@@ -71,13 +75,14 @@ from bkctl.storage.gc.output_log import OutputLog, Placed, drop_behind
 from bkctl.storage.gc.records import BATCH_BYTES, ENTRY_COST_BYTES, Records
 from bkctl.storage.gc.sort_buffer import sort_bytes
 from bkctl.storage.gc.source_check import SourceCheck, accounts_for, detect_digest, find_stray_entry
-from bkctl.storage.gc.source_locator import SourceLocator
+from bkctl.storage.gc.source_locator import Lookup, SourceLocator
 from bkctl.storage.gc.steps import Copied, Next, StepMeter, Steps, on_storage_thread
 from bkctl.storage.gc.unindexed import UnindexedRecords
 from bkctl.storage.index.keys import entry_keys
 from bkctl.storage.location_changes import LocationChanges
 from bkctl.storage.scrub.index_search import pages_of
 from bkctl.storage.scrub.uncached import UncachedEntryReader
+from bkctl.storage.sparse import punched_bytes
 
 log = logging.getLogger(__name__)
 
@@ -111,7 +116,7 @@ class CompactionResult:
     log_id: int | None = None  # the new log; None if no entry was live
     copied_entries: int = 0
     copied_bytes: int = 0
-    reclaimed_bytes: int = 0  # size of the source files minus the size of the new log
+    reclaimed_bytes: int = 0  # the space of the source files minus the size of the new log
     deleted_ids: list[int] = field(default_factory=list)
     damaged: dict[int, str] = field(default_factory=dict)
 
@@ -143,22 +148,23 @@ class Compactor:
         self._storage = storage
         self._usage = usage
         self._check = check
-        self._unsynced_moves = StepMeter(self._step_bytes, check=lambda: None)
+        self._unsynced_moves = StepMeter(self.step_bytes, check=lambda: None)
         self.outputs: set[int] = set()
 
-    def _step_bytes(self) -> int:
+    def step_bytes(self) -> int:
+        """Return the size of the next step."""
         return min(self._storage.io.step_bytes(), self._limits.step_bytes_max)
 
     def _sort_bytes(self, ledgers: int) -> int:
         """Return the size of the sort buffer. Large steps on a fast device save its two copies."""
         io = self._storage.io
-        if io.model.is_fast and io.may_hurry() and self._step_bytes() > BATCH_BYTES:
+        if io.model.is_fast and io.may_hurry() and self.step_bytes() > BATCH_BYTES:
             return 0
         return sort_bytes(io.model, ledgers, self._limits.sort_bytes_max)
 
     def in_steps[Result](self, scan: Scan[Result]) -> Steps[Result]:
         """Run a scan in steps of the size that suits the device."""
-        return StepMeter(self._step_bytes, self._check).run(scan)
+        return StepMeter(self.step_bytes, self._check).run(scan)
 
     def recover(self) -> Steps[None]:
         """Finish or discard compactions that a crash or pause interrupted. None may be running.
@@ -179,7 +185,7 @@ class Compactor:
             unknown = LocationChanges(is_complete=False)
             for batches in self._readable_entries(log_id):
                 yield from self._move(log_id, source_ids, iter(batches), unknown)
-            yield from self._sync_locations()
+            yield from self.sync_locations()
             self._note_moved(log_id, () if log_id in self._usage.damaged else source_ids)
             self._unlink_markers(log_id, source_ids)
             # The sources are kept. The next compaction deletes them if they have no live entries.
@@ -237,7 +243,7 @@ class Compactor:
                         yield Next.NEEDS_LABELS
                     yield from self._move(log_id, sources, copy.placed(), changes)
             # Also without a move, because a concurrent deletion may have made the sources dead.
-            yield from self._sync_locations()
+            yield from self.sync_locations()
             if done.log_id is not None:
                 self._note_moved(log_id, sources)
                 self._unlink_markers(log_id, sources)
@@ -267,7 +273,7 @@ class Compactor:
             sync_and_learn(copy, io)  # the header alone shows the cost of an operation
         for source, ledgers in live_ledgers.items():
             start, to_sort = copy.position, partial(self._sort_bytes, ledgers)
-            copier = Copier(copy, io, step_bytes=self._step_bytes, sort_bytes=to_sort, check=self._check)
+            copier = Copier(copy, io, step_bytes=self.step_bytes, sort_bytes=to_sort, check=self._check)
             if (yield from copy_from(source, copier, done)):
                 sources.append(source)
             else:
@@ -281,7 +287,7 @@ class Compactor:
         return sources
 
     def delete_dead(self, log_id: int) -> Steps[int]:
-        """Delete a log whose ledgers have all been deleted. Return its file size, or 0 if it is kept.
+        """Delete a log whose ledgers have all been deleted. Return its space, or 0 if it is kept.
 
         Raises as `compact`.
         """
@@ -299,9 +305,9 @@ class Compactor:
             return False
         if has_map_checksum(self._fs, path):
             return True
-        scanned_bytes, meter = Counter[int](), StepMeter(self._step_bytes, self._check)
+        scanned_bytes, meter = Counter[int](), StepMeter(self.step_bytes, self._check)
         with suppress(CorruptDataError):  # an incomplete scan fails `accounts_for` below
-            for records in _batches_of(self._fs, path):
+            for records in batches_of(self._fs, path):
                 scanned_bytes.update(records.ledger_bytes())
                 if meter.add(records.cost_bytes):
                     yield Copied()
@@ -313,7 +319,8 @@ class Compactor:
         return confirmed or not (yield from self._keep_after_full_search(log_id))
 
     def _delete(self, log_id: int) -> int:
-        size_bytes = size_of(self._fs, self._directory / fmt.file_name(log_id))
+        path = self._directory / fmt.file_name(log_id)
+        size_bytes = size_of(self._fs, path) - punched_bytes(self._fs, path)
         self._usage.forget(log_id)
         self._storage.delete_log(log_id)
         self._fs.fsync_dir(self._directory)
@@ -321,39 +328,69 @@ class Compactor:
 
     def _copy_live_entries(self, source: int, copier: Copier, done: CompactionResult) -> Steps[bool]:
         """Copy the live entries of a source. Return False if it must be kept."""
-        path = self._directory / fmt.file_name(source)
-        lookups = SourceLocator(self._storage).look_ahead(_batches_of(self._fs, path), self._step_bytes)
-        check, unindexed = SourceCheck(source), set[int]()
+
+        def copy(records: Records, is_alive: NDArray[np.bool_]) -> Steps[None]:
+            return copier.add(records.select(is_alive), records.cost_bytes)
+
+        batches = batches_of(self._fs, self._directory / fmt.file_name(source))
+        lookups = SourceLocator(self._storage).look_ahead(batches, self.step_bytes)
+        if (yield from self.examine(source, lookups, copy)):
+            yield from copier.finish()
+            return True
+        if source in self._usage.damaged:
+            done.damaged[source] = self._usage.damaged[source]
+        return False
+
+    def examine(
+        self,
+        source: int,
+        lookups: Iterator[Lookup],
+        take: Callable[[Records, NDArray[np.bool_]], Steps[None]],
+    ) -> Steps[SourceCheck | None]:
+        """Pass each batch of a closed log to `take`, with the mask of its live records.
+
+        Returns:
+            The finished check if everything else may be discarded, or None if the log is corrupt or kept.
+        """
+        path, has_holes = self._directory / fmt.file_name(source), False
+        with suppress(OSError):  # the scan reports it
+            has_holes = read_header(self._fs, path).hole_bytes > 0
+        check, unindexed = SourceCheck(source, has_holes=has_holes), set[int]()
         while True:
             try:
                 lookup = next(lookups, None)
             except (CorruptDataError, OSError) as exc:
-                return self._mark_corrupt(source, str(exc), done)
+                self.mark_corrupt(source, str(exc))
+                return None
             if lookup is None:
                 break
             records, locations = lookup[0], lookup[1]()
             ids, unrepaired = (records.ledger_ids, records.entry_ids), self._storage.corruption.unrepaired
             if unrepaired and not unrepaired.keys().isdisjoint(entry_keys(*ids)):
-                return self._mark_corrupt(source, "it has entries that must be repaired first", done)
-            alive = check.add(records, locations)
-            if len(alive) < len(records):
-                # The copy continues, because these ledgers may be cleared before it ends.
+                self.mark_corrupt(source, "it has entries that must be repaired first")
+                return None
+            check.add(records, is_alive := records.are_at(source, locations))
+            if not is_alive.all():
+                # The scan continues, because these ledgers may be cleared before it ends.
                 unindexed |= self._unindexed.ledgers_among(source, records, locations)
-            yield from copier.add(alive, records.cost_bytes)
-        yield from copier.finish()
+            yield from take(records, is_alive)
         mapped = trusted_ledgers_map(self._fs, path)
         corruption = yield from self.in_steps(check.damage(self._storage, mapped))
         if corruption:
-            return self._mark_corrupt(source, corruption, done)
+            self.mark_corrupt(source, corruption)
+            return None
+        unindexed.update(filterfalse(self._storage.is_stored, check.lacking(mapped)))
         if self._unindexed.keep_for(source, unindexed):
-            return False
-        return check.is_complete(mapped) or not (yield from self._keep_after_full_search(source))
+            return None
+        if check.is_complete(self._storage, mapped) or not (yield from self._keep_after_full_search(source)):
+            return check
+        return None
 
     def _copy_indexed_entries(self, source: int, copier: Copier, done: CompactionResult) -> Steps[bool]:
         """Copy the entries that the index locates in a source. Return False if one of them is corrupt."""
         try:
             for records in self._indexed_entries(source):
-                yield from copier.add(records, self._step_bytes())  # its reads are scattered
+                yield from copier.add(records, self.step_bytes())  # its reads are scattered
             yield from copier.finish()
         except CorruptDataError as error:
             done.damaged[source] = str(error)
@@ -390,14 +427,13 @@ class Compactor:
                     entries, size_bytes = [], 0
             yield Records.of_entries(entries)
 
-    def _mark_corrupt(self, source: int, corruption: str, done: CompactionResult) -> bool:
+    def mark_corrupt(self, source: int, corruption: str) -> None:
+        """Exclude a log from garbage collection, and report it to the scrubber. Raises OSError."""
         self._usage.mark_corrupt(source, corruption)  # first, because it raises if the directory is at fault
-        done.damaged[source] = corruption
         self._storage.corruption.report_log(source)
         log.error(
             "%s is corrupt and is not compacted: %s", self._directory / fmt.file_name(source), corruption
         )
-        return False
 
     def _publish(self, log_id: int, sources: Collection[int]) -> None:
         """Link the finished log under its final name, after the markers that identify its sources."""
@@ -420,9 +456,9 @@ class Compactor:
 
     def _readable_entries(self, log_id: int) -> Iterator[list[Placed]]:
         """Yield each step's entries of an output log, up to any corruption. The sources hold the rest."""
-        batches, meter = list[Placed](), StepMeter(self._step_bytes, self._check)
+        batches, meter = list[Placed](), StepMeter(self.step_bytes, self._check)
         try:
-            for records in _batches_of(self._fs, self._directory / fmt.file_name(log_id)):
+            for records in batches_of(self._fs, self._directory / fmt.file_name(log_id)):
                 batches.append(Placed(records.ledger_ids, records.entry_ids, records.positions))
                 if meter.add(records.cost_bytes):
                     yield batches
@@ -440,7 +476,7 @@ class Compactor:
         def move(first: Placed, waited_s: float) -> None:
             end_s = time.monotonic() + min(_MOVE_SHARE * waited_s, _MOVE_S_MAX)
             hurries = storage.io.model.is_fast and storage.io.may_hurry()
-            spare_entries = self._step_bytes() // ENTRY_COST_BYTES if hurries else 0
+            spare_entries = self.step_bytes() // ENTRY_COST_BYTES if hurries else 0
             for ledger_ids, entry_ids, positions in chain([first], batches):
                 storage.move_entries(ledger_ids, entry_ids, log_id << 32 | positions, source_ids, changes)
                 if self._unsynced_moves.add(_MOVED_ENTRY_BYTES * len(positions)):
@@ -453,7 +489,8 @@ class Compactor:
             self._check()
             yield from on_storage_thread(storage.thread, partial(move, batch))
 
-    def _sync_locations(self) -> Steps[None]:
+    def sync_locations(self) -> Steps[None]:
+        """Make the locations that the index has now durable."""
         self._unsynced_moves.reset()
         return on_storage_thread(self._storage.thread, lambda _: self._storage.sync_locations())
 
@@ -475,7 +512,7 @@ class Compactor:
 _CopyFrom = Callable[[int, Copier, CompactionResult], Steps[bool]]
 
 
-def _batches_of(fs: Fs, path: Path) -> Iterator[Records]:
+def batches_of(fs: Fs, path: Path) -> Iterator[Records]:
     """Yield the entries of a log in batches. Raises as `scan_log`."""
     cached_from = 0
     with open_file(fs, path) as fd:

@@ -1,4 +1,4 @@
-"""Garbage collection in one ledger directory: deletes dead entry logs and compacts sparse ones.
+"""Garbage collection in one ledger directory: deletes dead entry logs, and punches or compacts sparse ones.
 
 This module neither accesses the metadata store nor chooses its work. `server.gc.ledgers` decides which
 ledgers are garbage, and `server.gc.planner` which logs are compacted. All calls block and run on the GC
@@ -18,6 +18,7 @@ from bkctl.formats.entry_log import file_name
 from bkctl.storage.directory_storage import DirectoryStorage
 from bkctl.storage.fs import Fs
 from bkctl.storage.gc.compaction import CompactionResult, Compactor, Limits
+from bkctl.storage.gc.holes import HolePuncher
 from bkctl.storage.gc.log_usage import EntryLogMetadataStore, EntryLogUsage, LogUsage
 from bkctl.storage.gc.source_locator import find_superseded
 from bkctl.storage.gc.steps import Steps
@@ -66,6 +67,8 @@ class DirectoryCollector:
         self._open_metadata = open_metadata
         self._metadata: EntryLogMetadataStore | None = None
         self._compactor: Compactor | None = None  # like `usage`, from the first `refresh` on
+        self._puncher: HolePuncher | None = None
+        self._punched_id: int | None = None
 
     def refresh(self, closed_ids: Collection[int]) -> Steps[None]:
         """Recover interrupted compactions, and update the usage of the closed logs.
@@ -73,7 +76,7 @@ class DirectoryCollector:
         No step of a compaction may run between the listing of `closed_ids` and the end of the refresh. Raises
         OSError, CorruptDataError, CompactionStoppedError.
         """
-        if self.usage is None or self._compactor is None:
+        if self.usage is None or self._compactor is None or self._puncher is None:
             self._metadata = self._open_metadata()
             self.usage = EntryLogUsage(
                 self.directory,
@@ -92,6 +95,15 @@ class DirectoryCollector:
                 separate_index=self.separate_index,
                 limits=self.limits,
             )
+            self._puncher = HolePuncher(
+                self._fs,
+                self.storage,
+                self.usage,
+                self.unindexed,
+                self._compactor,
+                self._check,
+                separate_index=self.separate_index,
+            )
         finished_ids = set(closed_ids) - self._compactor.outputs
         for log_id in self.unindexed.kept.keys() - finished_ids:
             del self.unindexed.kept[log_id]
@@ -102,6 +114,7 @@ class DirectoryCollector:
         yield from self._compactor.in_steps(
             self.usage.refresh(finished_ids, self.storage.is_stored, deletions)
         )
+        self._puncher.forget_deleted()
         for log_id in self.usage.damaged.keys() - known:
             self.storage.corruption.report_log(log_id)
             log.error(
@@ -116,10 +129,11 @@ class DirectoryCollector:
     def dead_logs(self) -> list[int]:
         """Return the logs that have no live ledger, and that nothing else keeps."""
         assert self.usage is not None
+        in_use = {*self.sources, self._punched_id}
         return [
             log_id
             for log_id, usage in self.usage.logs.items()
-            if not usage.live_bytes and log_id not in self.sources and not self.unindexed.is_kept(log_id)
+            if not usage.live_bytes and log_id not in in_use and not self.unindexed.is_kept(log_id)
         ]
 
     def compactable_logs(self) -> dict[int, LogUsage]:
@@ -130,6 +144,27 @@ class DirectoryCollector:
             for log_id, usage in self.usage.logs.items()
             if log_id not in self.usage.damaged and not self.unindexed.is_kept(log_id)
         }
+
+    def may_punch(self, log_id: int, usage: LogUsage) -> bool:
+        """Return whether holes are worth trying in a closed log if it has this usage."""
+        assert self._puncher is not None
+        return self._puncher.is_worthwhile(log_id, usage)
+
+    def punch(self, log_id: int) -> Steps[int]:
+        """Punch holes into one of `compactable_logs`, and return their size. Raises as `compact`.
+
+        A compaction of other logs may be in progress, but none may start meanwhile.
+        """
+        assert self._puncher is not None
+        assert self.usage is not None
+        assert log_id not in self.sources
+        if log_id not in self.usage.logs or not self.may_punch(log_id, self.usage.logs[log_id]):
+            return 0  # it was deleted, or found corrupt, before the first step
+        self._punched_id = log_id
+        try:
+            return (yield from self._puncher.punch(log_id))
+        finally:
+            self._punched_id = None
 
     def repaired_logs(self) -> dict[int, LogUsage]:
         """Return the usage of the closed corrupt logs whose entries the scrubber has repaired."""

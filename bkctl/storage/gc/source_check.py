@@ -7,7 +7,8 @@ the log may be lost, the check runs in reverse: it reads from the index which en
 
 A scan skips records with a negative id, and a wrong size field can hide the following entries, so the scan
 must also find every byte that the ledgers map accounts for. If it does not, the map cannot be trusted either,
-and the index is searched for the entries of every ledger.
+and the index is searched for the entries of every ledger. A log with holes lacks bytes of its map, which was
+confirmed before the first hole, so the index is searched only for the stored ledgers that lack some.
 """
 
 from array import array
@@ -35,8 +36,9 @@ type Search[Result] = Generator[None, None, Result]
 class SourceCheck:
     """Detects corruption in one source log. Pass every entry to `add`, then run `damage`."""
 
-    def __init__(self, log_id: int) -> None:
+    def __init__(self, log_id: int, *, has_holes: bool) -> None:
         self._log_id = log_id
+        self._has_holes = has_holes
         self._alive = array("I")  # positions of the live entries, ascending
         self._scanned_bytes = Counter[int]()  # by ledger, including size fields, as in a ledgers map
         self._alive_bytes = Counter[int]()
@@ -44,9 +46,8 @@ class SourceCheck:
         self._unverified: dict[int, int] = {}  # ledger id -> a live entry that matches no CRC
         self._has_unverified = False
 
-    def add(self, records: Records, locations: NDArray[np.int64]) -> Records:
-        """Add the next entries with the indexed location of each, and return the live ones."""
-        is_alive = records.are_at(self._log_id, locations)
+    def add(self, records: Records, is_alive: NDArray[np.bool_]) -> None:
+        """Add the next entries, and whether each of them is live."""
         alive = records.select(is_alive)
         self._scanned_bytes.update(records.ledger_bytes())
         self._alive_bytes.update(alive.ledger_bytes())
@@ -60,11 +61,21 @@ class SourceCheck:
             unverified = records.select(is_alive & ~has_crc)
             for ledger_id, entry_id in _first_of_each(unverified.ledger_ids, unverified.entry_ids):
                 self._unverified.setdefault(ledger_id, entry_id)
-        return alive
 
-    def is_complete(self, mapped: Mapping[int, int] | None) -> bool:
-        """Return whether a ledgers map confirms that the scan has skipped nothing."""
-        return mapped is not None and accounts_for(self._scanned_bytes, mapped)
+    def lacking(self, mapped: Mapping[int, int] | None) -> list[int]:
+        """Return the ledgers of which the scan has found less than the ledgers map lists."""
+        return [each for each, size in (mapped or {}).items() if self._scanned_bytes[each] < size]
+
+    def is_complete(self, storage: DirectoryStorage, mapped: Mapping[int, int] | None) -> bool:
+        """Return whether a ledgers map confirms that the scan has skipped only holes of deleted ledgers."""
+        lacking = self.lacking(mapped)
+        return mapped is not None and not (
+            any(map(storage.is_stored, lacking)) if self._has_holes else lacking
+        )
+
+    def confirms(self, mapped: Mapping[int, int]) -> bool:
+        """Return whether the scan found all bytes of a ledgers map, and no live entry of another ledger."""
+        return not self.lacking(mapped) and all(each in mapped for each in self._alive_bytes)
 
     def damage(self, storage: DirectoryStorage, mapped: Mapping[int, int] | None) -> Search[str]:
         """Return how digests or the index contradict the log, or "" if they agree.
@@ -78,12 +89,12 @@ class SourceCheck:
                 return f"entry {entry_id} of ledger {ledger_id} does not match its {digest.name} digest"
             if count % (_BATCH_ENTRIES // _LEDGER_COST_ENTRIES) == 0:
                 yield
-        if mapped is None or not self.is_complete(mapped):
+        if mapped is None or not (self._has_holes or accounts_for(self._scanned_bytes, mapped)):
             suspects = None
         else:
             suspects = {
                 ledger_id
-                for ledger_id in self._scanned_bytes
+                for ledger_id in chain(self._scanned_bytes, mapped)
                 if self._has_unverified or self._alive_bytes[ledger_id] != mapped.get(ledger_id, 0)
             }
         return (yield from find_stray_entry(storage, self._log_id, suspects, self._alive))

@@ -26,6 +26,7 @@ class Next(enum.Enum):
     """Announces a step that needs special treatment."""
 
     NEEDS_LABELS = enum.auto()  # they must be committed first
+    AWAITS_READS = enum.auto()  # those that exist now must end first
     STORAGE_CALL = enum.auto()  # it may queue behind a flush, so it must not occupy a turn
 
 

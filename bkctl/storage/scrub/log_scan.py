@@ -88,7 +88,7 @@ class LogScan:
         self._position = self._last_record = fmt.FIRST_POSITION
         self._in_gap = False
         self._ranges: list[Range] = []
-        self._ledger_bytes = Counter[int]()
+        self._ledger_bytes, self._live_bytes = Counter[int](), Counter[int]()
         self._read_error = ""
 
     def read(self, size_bytes: int) -> Window | None:
@@ -136,6 +136,8 @@ class LogScan:
         locations = np.zeros(len(rows), np.int64)
         locations[stored] = locate(self._storage, rows["ledger_id"][stored], rows["entry_id"][stored])
         live = locations == positions + fmt.pack_location(self._log_id, 0)
+        sizes = np.bincount(inverse, live * (rows["size"] + fmt.SIZE_BYTES)).astype(np.int64)
+        self._live_bytes.update(dict(zip(ledger_ids.tolist(), sizes.tolist(), strict=True)))
 
         intact = rows["flags"] & HAS_CRC > 0
         unknown = ~intact & ~live
@@ -167,10 +169,11 @@ class LogScan:
         """Check the header and the ledgers map after the last window, and return the result."""
         if self._in_gap or self._position != self._end:
             self._ranges.append((self._last_record, self._end))
-        corruption, mapped, complete = self._read_error, None, False
+        corruption, mapped, complete, header = self._read_error, None, False, fmt.Header()
         try:
             head = bytes(read_range(self._fs, self._path, 0, fmt.HEADER_BYTES, self._buffers[0]))
-            header = fmt.unpack_header(head) if self._end > fmt.HEADER_BYTES else fmt.Header()
+            if self._end > fmt.HEADER_BYTES:
+                header = fmt.unpack_header(head)
             if header.ledgers_map_offset:
                 mapped = trusted_ledgers_map(self._fs, self._path)
                 if mapped is None and header.ledgers_count:
@@ -182,10 +185,18 @@ class LogScan:
             if isinstance(error, OSError) and not is_bad_data(error):
                 raise
             corruption = corruption or str(error)
-        if mapped and not self._ranges and not accounts_for(self._ledger_bytes, mapped):
+        suspects = {*self._ledger_bytes, *(mapped or ())}
+        if mapped and header.hole_bytes:
+            stored = self._storage.ledgers
+            if lacking := {i for i, size in mapped.items() if i in stored and self._live_bytes[i] < size}:
+                suspects = suspects if self._ranges else lacking
+                self._ranges.append(
+                    (0, self._end)
+                )  # their records are superseded, or a hole has replaced some
+        elif mapped and not self._ranges and not accounts_for(self._ledger_bytes, mapped):
             self._ranges.append((0, self._end))  # it was sealed meanwhile, or other records replaced some
         ranges = EntrySet(1, self._ranges).spans(_RANGES_MAX)
-        return Summary(ranges, {*self._ledger_bytes, *(mapped or ())} if ranges else (), complete, corruption)
+        return Summary(ranges, suspects if ranges else (), complete, corruption)
 
     def _add_ranges(self, firsts: NDArray[np.int64], lasts: NDArray[np.int64]) -> None:
         """Add ascending suspect ranges, joining those of adjacent records."""

@@ -415,6 +415,8 @@ class Machine:
                 return server.checkpointer._lock.locked()
             case Phase.COMPACTION:
                 return any(each.collector.sources for each in server.collector._workers)
+            case Phase.HOLES:
+                return any(each.collector._punched_id is not None for each in server.collector._workers)
             case Phase.RELOCATION:
                 return any(self._has_published(each.collector) for each in server.collector._workers)
             case Phase.REMOVAL:

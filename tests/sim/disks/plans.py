@@ -24,6 +24,7 @@ class Phase(enum.StrEnum):
     COMMIT = "commit"  # the journal has written a group commit, and not yet synced it
     FENCE = "fence"
     FLUSH = "flush"
+    HOLES = "holes"  # they precede a compaction, and leave it enough garbage at these sizes
     COMPACTION = "compaction"
     RELOCATION = "relocation"  # a compaction has published its log, and points the index to it
     REMOVAL = "removal"  # a compaction deletes its sources
@@ -73,6 +74,7 @@ _CALLS_MAX = {  # about as many I/O calls as the phase makes
     Phase.COMMIT: 2,
     Phase.FENCE: 2,
     Phase.FLUSH: 50,
+    Phase.HOLES: 60,
     Phase.COMPACTION: 40,  # until its relocation
     Phase.RELOCATION: 8,
     Phase.REMOVAL: 2,
@@ -193,6 +195,15 @@ class _Generator:
 
     def faults_during_compactions(self) -> list[str]:
         return [*self._sparse_log(), self.fault(Phase.COMPACTION), "gc A.0", *self.aftermath()]
+
+    def faults_during_holes(self) -> list[str]:
+        before = [self.write(), self.write("D", "A"), "close A", self.write("C", "A"), "close D", "flush A.0"]
+        before += [*self.some(0.3, "delete D", "gc A.0"), *self.some(0.3, self.rot()), "delete C"]
+        if self.random.random() < 0.7:
+            return [*before, self.fault(Phase.HOLES), "gc A.0", *self.aftermath()]
+        snapshot = f"snapshot A.0 {self.during(Phase.HOLES)}"
+        crash, volumes = self.crash(self.during(Phase.HOLES)), self.one("index", "ledgers", "some")
+        return [*before, snapshot, crash, "gc A.0", f"rollback A.0 {volumes} crash", *self._start_and_use()]
 
     def deletions_during_compactions(self) -> list[str]:
         before = [self.write(), self.write("D", "A"), "close A", self.write("C", "A"), "close D", "flush all"]
@@ -437,10 +448,11 @@ PROFILES: dict[str, Callable[[_Generator], list[str]]] = {
         _Generator.second_writers,
         _Generator.deletions_during_compactions,
         _Generator.grown_caches,
+        _Generator.faults_during_holes,
     )
 }
 _NEED_SEVERAL_DIRECTORIES = (
-    *(f"faults during {what}" for what in ("adds", "fences", "flushes", "compactions")),
+    *(f"faults during {what}" for what in ("adds", "fences", "flushes", "compactions", "holes")),
     *(
         "one disk after another",
         "stale disks",

@@ -42,6 +42,7 @@ def _planned_faults(plan: Plan, phase: Phase) -> set[str]:
         (Phase.COMPACTION, "faults during compactions"),
         (Phase.RELOCATION, "faults during compactions"),
         (Phase.REMOVAL, "faults during compactions"),
+        (Phase.HOLES, "faults during holes"),
         (Phase.REPAIR, "faults during repairs"),
     ],
 )

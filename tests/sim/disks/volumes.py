@@ -5,6 +5,7 @@ import enum
 import errno
 import os
 import random
+import re
 import stat
 import time
 from collections.abc import Callable, Iterator, Sequence
@@ -17,12 +18,14 @@ from types import SimpleNamespace
 from typing import Any
 from unittest.mock import patch
 
+from bkctl.formats.entry_log import HEADER_BYTES
 from bkctl.storage.fs import Buffer, SyncFailedError
 from tests.sim.disk import _DISK_BYTES, Loss, _File, _Table
 
 ROOT = "/simulated-"
 SECTOR_BYTES = 512
 _PAGE_BYTES = 4096
+_HOLE = re.compile(rb"\0{64,}")
 
 
 class KilledError(asyncio.CancelledError):
@@ -256,7 +259,8 @@ def _stat(volume: Volume, path: str, **_options: Any) -> Any:
         raise _error(errno.ENOENT, path)
     file = volume.files.get(path)
     mode, size_bytes = (stat.S_IFDIR, 0) if file is None else (stat.S_IFREG, len(file.data))
-    return SimpleNamespace(st_dev=volume.device, st_ino=len(path), st_mode=mode | 0o700, st_size=size_bytes)
+    sizes = {"st_size": size_bytes, "st_blocks": -(-size_bytes // SECTOR_BYTES)}
+    return SimpleNamespace(st_dev=volume.device, st_ino=len(path), st_mode=mode | 0o700, **sizes)
 
 
 def _access(volume: Volume, path: str, _mode: int) -> bool:
@@ -403,6 +407,19 @@ class VolumeFs:
 
     def size(self, fd: int) -> int:
         return len(self._open[fd][1].data)
+
+    def allocated_bytes(self, fd: int) -> int:
+        """Count the long runs of zeros after a log's header as holes."""
+        return self.size(fd) - sum(map(len, _HOLE.findall(self._open[fd][1].data, HEADER_BYTES)))
+
+    def link_count(self, fd: int) -> int:
+        volume, file, _ = self._open[fd]
+        return [*volume.files.values()].count(file)
+
+    def punch_hole(self, fd: int, offset: int, size_bytes: int) -> bool:
+        if offset < self.size(fd):
+            self._write(fd, offset, bytes(min(size_bytes, self.size(fd) - offset)))
+        return True
 
     def truncate(self, fd: int, size_bytes: int) -> None:
         self._write(fd, size_bytes, None)

@@ -83,6 +83,10 @@ class SimFs(OsFs):
         if self.size(fd) < offset + size_bytes:
             self.truncate(fd, offset + size_bytes)
 
+    def punch_hole(self, *arguments: Any) -> bool:
+        self._check()
+        return super().punch_hole(*arguments)
+
     def unlink(self, path: Path) -> None:
         self._check()
         super().unlink(path)

@@ -41,6 +41,7 @@ from bkctl.operations.metadata.changes import RecordedChange
 from bkctl.placement.balance import BalancePlan, ReplicaMove
 from bkctl.server.rollback import store_check
 from bkctl.storage import mounts
+from bkctl.storage.gc import pieces
 from bkctl.types import BookieId, EntryId
 from tests.sim.operator.bookie import SimBookie
 from tests.sim.operator.oracle import NAME_KEY, Ledger, Oracle
@@ -584,6 +585,7 @@ def simulated_surroundings(world: World, session: type[Session] = Session) -> It
                 monotonic_ns=lambda: world.now * 1000,
             ),
             patch.object(os, "urandom", world.stream("urandom").randbytes),
+            patch.multiple(pieces, BLOCK_BYTES=16, HOLE_BYTES_MIN=16),  # so that small entries get holes
             patch.object(copying, "_IDS_MIN", _IDS_SKIPPED_MIN),
             patch.object(store_check, "_ID_MARGIN", _IDS_SKIPPED_MIN),
             patch.multiple(memory, MemoryTree=session, check_path=_check_path),

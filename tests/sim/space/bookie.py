@@ -2,6 +2,7 @@
 
 import errno
 import os
+from collections import defaultdict
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from pathlib import Path
@@ -16,6 +17,7 @@ from tests.support.small_disks import MIB, SmallDisks, Volume
 
 _JOURNAL_DISK_BYTES = 1 << 30
 _LOG_HEADER_BYTES = 1024
+_BLOCK_BYTES = 4096
 _STARTS_MAX = 20
 _CHECK_US = 100 * MS  # the shipped interval for disks of this size
 
@@ -28,12 +30,16 @@ class FiniteVolume(Volume):
     def __init__(self, root: Path, total_bytes: int, limit_bytes: int) -> None:
         super().__init__(root, total_bytes)
         self.limit_bytes = limit_bytes
+        self.holes = defaultdict[int, set[int]](set)  # the punched blocks of each inode
+
+    def space_of(self, status: os.stat_result) -> int:
+        return status.st_size - _BLOCK_BYTES * len(self.holes.get(status.st_ino, ()))
 
     @property
     def log_bytes(self) -> int:
         """The size of the entry logs, without their headers and the preallocated end of a journal file."""
         sizes = (
-            len(path.read_bytes().rstrip(b"\0")) if path.stat().st_nlink > 1 else path.stat().st_size
+            len(path.read_bytes().rstrip(b"\0")) if path.stat().st_nlink > 1 else self.space_of(path.stat())
             for path in self.root.glob("*/current/*.log*")
         )
         return sum(size - _LOG_HEADER_BYTES for size in sizes)
@@ -62,7 +68,9 @@ class _FiniteFs(SimFs):
     def _release(self, path: Path) -> None:
         self._check()
         if path.exists() and (status := path.stat()).st_nlink == 1:
-            self._volume_of(path).used_bytes -= status.st_size
+            volume = self._volume_of(path)
+            volume.used_bytes -= volume.space_of(status)
+            volume.holes.pop(status.st_ino, None)
             self._on_change()
 
     def open(self, path: Path, flags: int) -> int:
@@ -82,6 +90,22 @@ class _FiniteFs(SimFs):
     def truncate(self, fd: int, size_bytes: int) -> None:
         self._resize(fd, size_bytes, may_shrink=True)
         super().truncate(fd, size_bytes)
+
+    def punch_hole(self, fd: int, offset: int, size_bytes: int) -> bool:
+        self._check()
+        volume, status = self._open[fd], os.fstat(fd)
+        blocks = range(-(-offset // _BLOCK_BYTES), min(offset + size_bytes, status.st_size) // _BLOCK_BYTES)
+        if blocks and volume.used_bytes >= volume.total_bytes:  # a hole splits an extent
+            raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+        os.pwrite(fd, bytes(max(0, min(size_bytes, status.st_size - offset))), offset)
+        volume.used_bytes -= volume.space_of(status)
+        volume.holes[status.st_ino].update(blocks)
+        volume.used_bytes += volume.space_of(status)
+        self._on_change()
+        return True
+
+    def allocated_bytes(self, fd: int) -> int:
+        return self._open[fd].space_of(os.fstat(fd))
 
     def rename(self, old: Path, new: Path) -> None:
         self._release(new)

@@ -62,6 +62,10 @@ class FaultyFs(OsFs):
         self.step()
         super().truncate(fd, size_bytes)
 
+    def punch_hole(self, fd: int, offset: int, size_bytes: int) -> bool:
+        self.step()
+        return super().punch_hole(fd, offset, size_bytes)
+
     def write_back(self, fd: int) -> None:
         self.step()
 

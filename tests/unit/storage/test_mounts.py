@@ -76,7 +76,7 @@ def quota_monitor(tmp_path, *quotas, **given):
     for root, (size_mib, used_mib) in zip(roots, quotas, strict=True):
         (root / "current").mkdir(parents=True)
         (root / "current/VERSION").touch()
-        with (root / "current/0.log").open("wb") as file:
+        with (root / "current/data").open("wb") as file:
             file.truncate(used_mib * MIB)
         fs.mount(root, size_mib * MIB)
     paths = {"journalDirectories": str(roots[0]), "ledgerDirectories": ",".join(map(str, roots[1:]))}

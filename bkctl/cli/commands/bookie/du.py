@@ -88,7 +88,7 @@ def du(
 
     The largest comes first. States come from the metadata store (OPEN, IN_RECOVERY, CLOSED). `deleted`: the
     ledger is gone there, and the bookie's next collection deletes it. `garbage`: the bookie has deleted it,
-    and its bytes stay until their log is deleted or compacted (see 'bkctl gc explain'). `unknown`: the
+    and its bytes stay until a hole or a compaction frees them (see 'bkctl gc explain'). `unknown`: the
     metadata store was not queried. An age begins when the ledger was created, else when its oldest log here
     was written. Entries that are only in the journal do not count.
 
@@ -153,12 +153,12 @@ def _log_row(report: "LogUsageReport") -> Row:
     usage = report.usage
     return {
         "path": str(report.log.path),
-        "size_bytes": report.log.size_bytes,
+        "size_bytes": report.log.space_bytes,
         "live_bytes": usage.live_bytes,
         "dead_bytes": usage.total_bytes - usage.live_bytes,
         "ledgers": len(report.ledger_bytes),
         "live_ledgers": len(report.live_ledgers),
-        "other_bytes": report.log.size_bytes - usage.total_bytes,
+        "other_bytes": max(0, report.log.space_bytes - usage.total_bytes),
     }
 
 

@@ -63,7 +63,7 @@ def list_logs(local: EntryLogOptions) -> None:
 
     `bkctl entrylog list -c bk_server.conf`
 
-    `ledgers` is the number of ledgers in the ledgers map, which only a sealed log has.
+    `ledgers` is the number of ledgers in the ledgers map, which only a sealed log has. `size` excludes holes.
 
     Exit code 9: a header cannot be read.
     """
@@ -94,7 +94,7 @@ def _log_row(log: "LogFile") -> Row:
     return {
         "log_id": log.log_id,
         "name": log.path.name,
-        "size": log.size_bytes,
+        "size": log.space_bytes,
         "sealed": log.sealed,
         "ledgers": header.ledgers_count if header and log.sealed else None,
         "error": log.error,
@@ -114,7 +114,7 @@ def show(log: LogArgument, local: EntryLogOptions) -> None:
     The sizes are in bytes and include the size fields.
 
     Specify the log by path or, with -l or -c, by id: 26 (decimal), 0x1a or 1a.log. `source` is the ledgers
-    map, or a scan of the entries if the log has no readable map.
+    map, or a scan of the entries if the log has holes or no readable map.
     """
     path = _log_path(log, local)
     found, source, sizes = ledger_sizes(path)
@@ -149,7 +149,7 @@ def ledger_sizes(path: Path) -> "tuple[LogFile, str, dict[int, int]]":
         note(f"{path} is empty: allocated ahead, or never written")
         return found, "map", {}
     try:
-        if found.sealed:
+        if found.is_mapped:
             with open_read_only(path) as (read, size_bytes):
                 return found, "map", read_ledgers_map(read, size_bytes, found.header)
     except CorruptDataError as error:
@@ -303,7 +303,7 @@ _VERIFY_COLUMNS = [
 
 def _verify_row(path: Path, known: "KnownDigests", progress: Callable[[int, int], None]) -> Row:
     """Verify one log. `progress` receives a position and the number of entries before it."""
-    from bkctl.offline.check.entry_log import verify
+    from bkctl.offline.check.entry_log import verify_in_use
 
     taken = reported = 0
 
@@ -314,8 +314,8 @@ def _verify_row(path: Path, known: "KnownDigests", progress: Callable[[int, int]
             reported = taken
             progress(positions[-1], taken)
 
-    report = verify(path, known, found)
-    progress(0, taken)
+    report = verify_in_use(path, known, found)
+    progress(0, report.entries)
     digests = report.digests
     return {
         "path": str(path),

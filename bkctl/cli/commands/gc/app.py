@@ -195,7 +195,7 @@ def _log_row(report: "LogUsageReport") -> Row:
     return {
         "log_id": report.log.log_id,
         "name": report.log.path.name,
-        "size_bytes": report.log.size_bytes,
+        "size_bytes": report.log.space_bytes,
         "live_bytes": usage.live_bytes,
         "usage": usage.ratio,
         "live_ledgers": len(report.live_ledgers),

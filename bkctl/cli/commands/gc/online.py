@@ -186,9 +186,9 @@ def pause(
     `bkctl gc pause --all --major`
     `bkctl gc pause --deletions`
 
-    A running compaction stops soon, without data loss. Without --minor or --major, both kinds are paused.
-    Deleted ledgers and entry logs without live entries are still removed. The pause holds until `gc resume`
-    or the next restart of the bookie, even if the disk fills up.
+    A running compaction stops soon, without data loss. Without --minor or --major, both kinds are paused,
+    and no holes are punched. Deleted ledgers and entry logs without live entries are still removed. The pause
+    holds until `gc resume` or the next restart of the bookie, even if the disk fills up.
 
     With --deletions, all bookies keep deleted ledgers and moved replicas, so that 'bkctl undo' can restore
     them. This pause is stored in the metadata store, so it needs no running bookie and survives restarts. It

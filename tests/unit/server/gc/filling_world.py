@@ -17,9 +17,10 @@ def entry_of(ledger_id, entry_id):
 
 
 @asynccontextmanager
-async def bookie_on_small_disks(tmp_path, *, journal_mib=64, directories=1, **settings):
+async def bookie_on_small_disks(tmp_path, *, journal_mib=64, directories=1, holes=False, **settings):
     """Yield a world with a volume for its journal, and one of 64 MiB for each ledger directory."""
     with small_disks() as fs:
+        fs.has_holes = holes
         volumes = [fs.mount(tmp_path / f"ledgers-{number}", 64 * MIB) for number in range(directories)]
         journal_volume = fs.mount(tmp_path / "journal", journal_mib * MIB)
         settings = {

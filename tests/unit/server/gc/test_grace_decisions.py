@@ -80,7 +80,7 @@ def test_a_shortage_takes_the_oldest_useful_deletions_and_no_more(usable_gib, by
 @pytest.mark.parametrize(("ratio", "expected"), [(0, {1: 100}), (0.5, {1: 10, 2: 60})])
 def test_a_ledger_frees_space_only_in_logs_that_are_then_deleted_or_compacted(ratio, expected):
     logs = [(LogUsage(100, 10), {1: 10}), (LogUsage(100, 100), {2: 60}), (LogUsage(100, 100), {3: 2})]
-    assert shortage.freeable_bytes(logs, ratio) == expected
+    assert shortage.freeable_bytes((*log, ratio) for log in logs) == expected
 
 
 def test_every_truncation_and_changed_byte_of_the_file_is_detected():

@@ -34,6 +34,27 @@ async def test_a_compaction_waits_for_its_turn_until_it_is_ended(tmp_path, event
 
 
 @pytest.mark.slow
+async def test_a_compaction_that_waits_for_its_turn_delays_no_sweep(tmp_path):
+    async with bookie_on_small_disks(tmp_path) as w:
+        await write(w, 10, 1, 2)
+        await write(w, 40, 3)
+        await delete(w, 2)
+        collector, io = w.server.collector, w.server.storage.directories[0].io
+        with patch.object(io, "submit"):  # no turn is granted
+            request = asyncio.create_task(collector.run_now(major=True))
+            await asyncio.sleep(1)
+            counters = collector.status().counters
+            assert (collector.phase, counters.deleted_logs) == (GcPhase.COMPACTING, 0)
+            await delete(w, 3)
+            await collector._shared.ledgers.delete_missing(ends_grace=True)
+            await collector.collect()
+            await asyncio.sleep(1)
+            assert (collector.phase, counters.deleted_logs > 0) == (GcPhase.COMPACTING, True)
+            collector.pause()
+            await request
+
+
+@pytest.mark.slow
 async def test_the_pressure_raises_the_share_of_compactions(tmp_path):
     async with bookie_on_small_disks(tmp_path) as w:
         scheduler = w.server.storage.devices.scheduler_of(w.volumes[0].root)
