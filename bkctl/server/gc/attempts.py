@@ -16,6 +16,7 @@ from bkctl.storage.pools import Cancel, run_in
 
 log = logging.getLogger(__name__)
 
+LEDGERS = "ledgers"  # the subject of the errors that concern no single directory
 _INDEX_RESERVE_BYTES = 8 * MIB
 
 

@@ -414,13 +414,17 @@ class Machine:
             case Phase.FLUSH:
                 return server.checkpointer._lock.locked()
             case Phase.COMPACTION:
-                return any(each.collector.sources for each in server.collector._workers)
+                return any(each.collector.sources for each in server.collector._directories.workers)
             case Phase.HOLES:
-                return any(each.collector._punched_id is not None for each in server.collector._workers)
+                return any(
+                    each.collector._punched_id is not None for each in server.collector._directories.workers
+                )
             case Phase.RELOCATION:
-                return any(self._has_published(each.collector) for each in server.collector._workers)
+                return any(
+                    self._has_published(each.collector) for each in server.collector._directories.workers
+                )
             case Phase.REMOVAL:
-                collectors = (each.collector for each in server.collector._workers)
+                collectors = (each.collector for each in server.collector._directories.workers)
                 return any(not each._exists(source) for each in collectors for source in each.sources)
             case Phase.SCRUB:
                 return any(each.progress.running for each in server.scrubber._directories.values())

@@ -116,7 +116,7 @@ def test_bookies(check, bkctl, uri, monkeypatch):
         tempfile.TemporaryDirectory(prefix="bk", dir="/tmp") as root,  # a path of constant length
         ThreadedBookie(uri, Path(root), ledgerDirectories=f"{root}/1,{root}/2") as bookie,
     ):
-        eventually(lambda: all(worker.files.index for worker in bookie.server.collector._workers))
+        eventually(lambda: all(worker.files.index for worker in bookie.server.collector._directories.workers))
         check(
             "bookies",
             "bookie list",

@@ -109,7 +109,7 @@ async def bookie(usage, interval_ms, directory, size):
                 await w.written(described([ME], last=0), 1)
             volume.fill_to(usage)
             yield
-            assert any(disk.pressure for disk in w.server.collector._pressed_disks()) == (usage > 0.9)
+            assert w.server.collector._directories.has_pressure == (usage > 0.9)
 
 
 SERVICES = {  # with the most requests in two minutes

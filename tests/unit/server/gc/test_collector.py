@@ -168,7 +168,7 @@ async def test_nothing_is_deleted_on_a_disk_that_is_mounted_while_the_logs_are_r
         await w.flush()
         current, foreign = tmp_path / "ledgers" / "current", tmp_path / "foreign"
         shutil.copytree(current, foreign, ignore=shutil.ignore_patterns("ledgers", "locations"))
-        held, directory = log_ids(foreign, OsFs()), w.collector._workers[0].collector
+        held, directory = log_ids(foreign, OsFs()), w.collector._directories.workers[0].collector
         refresh = directory.refresh
 
         def mounted_meanwhile(closed_ids: Any) -> None:

@@ -8,7 +8,7 @@ from bkctl.formats import grace_periods
 from bkctl.formats import request_v2 as v2
 from bkctl.formats.pb import wire_pb2 as pb
 from bkctl.metadata.deletion_pause import set_deletions_paused
-from bkctl.server.gc import collector, policy, shortage
+from bkctl.server.gc import deleted_search, policy, shortage
 from tests.support.embedded_bookie import KEY, Wire
 from tests.support.small_disks import MIB
 from tests.unit.server.gc.filling_world import ENTRY_BYTES, bookie_on_small_disks, delete, entry_of, write
@@ -232,7 +232,7 @@ async def test_a_move_leaves_what_writers_need_until_the_periods_end(tmp_path, m
             await asyncio.sleep(0.5)
             assert w.server.collector.status().grace_ledgers == 1
         else:  # as on a disk that is too large for the copies after a single report to matter
-            monkeypatch.setattr(collector, "_OFFERED_BYTES", 0)
+            monkeypatch.setattr(deleted_search, "_OFFERED_BYTES", 0)
         await w.create(described([ME]), 4)
         wire, entry_id = await Wire.to(w.server), 0
         writer = asyncio.create_task(write_slowly(w, 170))

@@ -27,7 +27,7 @@ async def test_a_compaction_waits_for_its_turn_until_it_is_ended(tmp_path, event
             if event == "pause":
                 collector.pause()
             else:
-                collector._workers[0].stop()  # as a shutdown or an offline directory does
+                collector._directories.workers[0].stop()  # as a shutdown or an offline directory does
             await asyncio.wait_for(request, 1)
             assert time.monotonic() - began_s < 0.1
             assert collector.status().counters.copied_entries == 0
