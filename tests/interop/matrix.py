@@ -61,6 +61,7 @@ FEATURES = {
         "test_disks": "Switching implementations on the same directories",
         "test_disks_bkctl_gc": "Garbage collection of the other implementation's files",
         "test_disks_java_tools": "Apache BookKeeper's GC and tools on bkctl's files; other storage classes",
+        "test_disks_holes": "Apache BookKeeper's entry loggers and compactors on logs with holes",
         "test_disks_converted": "Index conversion to and from other storage classes",
         "test_configuration": "Configuration file syntax",
         "test_identities": "Bookie ids and addresses",
