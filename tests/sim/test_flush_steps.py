@@ -7,9 +7,9 @@ import pytest
 
 from bkctl.storage import entry_log_writer
 from bkctl.storage.device.scheduler import Scheduler
-from tests.faults.test_failing_disk import struck_everywhere
 from tests.sim import storage_node
 from tests.sim.disk import Disk, Loss, SimFs
+from tests.sim.failing_calls import struck_everywhere
 from tests.sim.storage_node import StorageNode
 from tests.sim.storage_workloads import check, checkpoints, crash_points
 

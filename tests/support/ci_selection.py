@@ -25,6 +25,8 @@ LONG: Features = {
             "test_a_sync_that_failed_once_is_never_trusted_again",
             "test_a_ledger_disk_that_is_full_and_freed_ten_times_loses_nothing",
         ],
+        "faults/test_journal_devices.py": [],
+        "integration/test_block_device.py": [],
         "faults/test_hung_disk.py": [
             "test_a_hung_directory_affects_only_its_own_ledgers[ledgers-compaction]",
             "test_a_hung_directory_affects_only_its_own_ledgers[index-flush]",

@@ -11,6 +11,8 @@ import struct
 import subprocess
 from pathlib import Path
 
+from tests.support.polling import eventually
+
 SIZE_MIB = 512
 _EXT4_IOC_SHUTDOWN = 0x8004587D
 _NO_LOG_FLUSH = 2
@@ -70,4 +72,6 @@ class Disk:
         self._image.unlink()
 
     def _unmount(self) -> None:
-        subprocess.run(["umount", str(self.mount)], check=True)
+        """A killed bookie's index processes exit a moment after it."""
+        command = ["umount", str(self.mount)]
+        eventually(lambda: subprocess.run(command, check=False).returncode == 0, f"{self.mount} is unmounted")

@@ -110,7 +110,8 @@ sim-mutants: $(READY) native ## reintroduce known defects, and check that the si
 	$(PYTEST) $(WORKERS) --tier mutants tests/sim
 
 crash-points: $(READY) native ## cut a bookie's power at every disk operation, and count these points
-	$(PYTEST) $(WORKERS) --tier default,system,long $(addprefix tests/sim/test_,power_loss.py flush_steps.py holes.py)
+	$(PYTEST) $(WORKERS) --tier default,system,long \
+	  tests/sim/test_power_loss.py tests/sim/test_flush_steps.py tests/sim/test_holes.py
 	$(BIN)/python -m benchmarks.measurements.crash_points
 
 ##@ Tests with Apache BookKeeper, Pulsar and Oxia
