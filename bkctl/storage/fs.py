@@ -279,7 +279,7 @@ class OsFs:
             self.write(fd, memoryview(_ZEROS)[: end - offset], offset)
 
     def punch_hole(self, fd: int, offset: int, size_bytes: int) -> bool:
-        with suppress_errno(_NO_SUCH_CALL):
+        with suppress_errno(_NOT_SUPPORTED):
             linux_calls.punch_hole(fd, offset, size_bytes)
             return True
         return False

@@ -118,14 +118,14 @@ class GcThread:
         self, steps: Steps[Result], needs_turn: bool
     ) -> Copied | Next | Result:
         while True:
+            async with self.lock:  # a sweep goes first, because a turn would be charged for it
+                pass
             async with AsyncExitStack() as turn:
                 if needs_turn:
                     await self._enter_turn(turn, steps, IoClass.COMPACTION)
                 if not (needs_turn and self.lock.locked()):
                     async with self.lock:
                         return await self._step(steps)
-            async with self.lock:  # without the turn, which would be charged for the sweep
-                pass
 
     async def _step[Result](self, steps: Steps[Result]) -> Copied | Next | Result:
         self._check(steps)

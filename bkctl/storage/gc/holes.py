@@ -34,7 +34,7 @@ from bkctl.errors import CorruptDataError
 from bkctl.formats import entry_log as fmt
 from bkctl.storage.device.model import PROBE_BYTES
 from bkctl.storage.directory_storage import DirectoryStorage
-from bkctl.storage.fs import Fs, open_file
+from bkctl.storage.fs import Fs, is_disk_full, open_file
 from bkctl.storage.gc import pieces as layout
 from bkctl.storage.gc.compaction import Compactor, batches_of
 from bkctl.storage.gc.log_usage import EntryLogUsage, LogUsage, read_log, read_map
@@ -51,6 +51,7 @@ NEW_SHARE_MIN = 0.01  # of a log; less garbage is not worth a scan
 _TABLE_BYTES_MAX = 4 << 20  # the pieces of about 30 GiB of logs, or more if few ledgers are active
 _SCATTERED_COST_BYTES = 64 << 10  # what a head or a small hole counts towards a step
 _LARGE_SHARE_MIN = 0.25  # of the live bytes; further scans of a more scattered log would only delay its copy
+_EXTENTS_SHARE = 1 / 128  # of a file's space, at most, is the file system's list of its extents
 _PROBES = 3
 
 
@@ -112,7 +113,7 @@ class HolePuncher:
         Closing the generator aborts the work, and so does an exception from `check`.
 
         Raises:
-            OSError: The disk is full or has failed. No data is lost, and a later call finishes the work.
+            OSError: The disk is full or has failed. No data is lost, and later work frees the log.
             CorruptDataError: The index cannot be read.
         """
         path, usage = self._storage.directory / fmt.file_name(log_id), self._usage.logs[log_id]
@@ -120,6 +121,10 @@ class HolePuncher:
         try:
             with suppress(PermissionError, _BadLogError), open_file(self._fs, path, os.O_RDWR) as fd:
                 yield from self._punch(log_id, fd, usage)
+        except OSError as error:
+            if not is_disk_full(error):  # it may last, and must not keep the log from being compacted
+                self._left_bytes[log_id] = math.inf
+            raise
         finally:
             self._usage.note_holes(log_id)
         size_bytes = max(0, punched_bytes(self._fs, path) - before_bytes)
@@ -145,6 +150,7 @@ class HolePuncher:
             return
         if self._unindexed.keep_for(log_id, (i for i in mapped if not self._storage.is_stored(i))):
             return
+        repeats = False
         if pieces is None:
             has_duplicates = was_journal or usage.superseded_bytes >= layout.HOLE_BYTES_MIN
             lookups = self._lookups(log_id, uses_index=has_duplicates)
@@ -153,11 +159,9 @@ class HolePuncher:
             if check is None or not (header.hole_bytes or check.confirms(mapped)):
                 return
             pieces = finder.finish()
+            repeats = self._lacks_holes(fd, pieces)
         if not self._release_deleted(log_id, pieces):
             return
-        old_bytes = sum(layout.freed_bytes(*span) for span in layout.punched_spans(pieces))
-        # A crash or a copy may have left some of them allocated.
-        repeats = old_bytes - (fs.size(fd) - fs.allocated_bytes(fd)) >= layout.HOLE_BYTES_MIN
         if fillers := layout.plan_fillers(pieces, self._hole_bytes_min, repeats=repeats):
             known_bytes, pieces = layout.filler_bytes(pieces), layout.with_fillers(pieces, fillers)
             # The pieces omit a hole that follows the padding of direct I/O.
@@ -171,6 +175,14 @@ class HolePuncher:
             self._remember(log_id, pieces)
         else:
             self._left_bytes[log_id] = math.inf
+
+    def _lacks_holes(self, fd: int, pieces: Pieces) -> bool:
+        """Return whether a crash or a copy has left the inside of some fillers allocated."""
+        hole_bytes = sum(layout.freed_bytes(*span) for span in layout.punched_spans(pieces))
+        data_bytes = self._fs.size(fd) - hole_bytes
+        return (
+            self._fs.allocated_bytes(fd) - data_bytes >= layout.HOLE_BYTES_MIN + _EXTENTS_SHARE * data_bytes
+        )
 
     @contextmanager
     def _reporting_corruption(self, log_id: int) -> Iterator[None]:

@@ -8,6 +8,7 @@ import pytest
 
 from bkctl.server.gc.status import GcPhase
 from bkctl.storage.device.scheduler import IoClass, Scheduler
+from bkctl.storage.gc.steps import Copied
 from tests.unit.server.gc.filling_world import bookie_on_small_disks, delete, write
 
 pytestmark = pytest.mark.simulated
@@ -52,6 +53,26 @@ async def test_a_compaction_that_waits_for_its_turn_delays_no_sweep(tmp_path):
             assert (collector.phase, counters.deleted_logs > 0) == (GcPhase.COMPACTING, True)
             collector.pause()
             await request
+
+
+@pytest.mark.slow
+async def test_a_compaction_holds_no_turn_during_a_sweep(tmp_path):
+    async with bookie_on_small_disks(tmp_path) as w:
+        thread = w.server.collector._directories.workers[0].thread
+        compactions = w.server.storage.devices.scheduler_of(w.volumes[0].root).classes[IoClass.COMPACTION]
+        steps, turns = (Copied() for _ in range(5)), []
+
+        async def sweep():
+            async with thread.lock:
+                await asyncio.sleep(1)
+                turns.append(compactions.running)
+
+        await thread.advance(steps)
+        sweeping = asyncio.create_task(sweep())
+        while await thread.advance(steps):
+            pass
+        await sweeping
+        assert turns == [0]
 
 
 @pytest.mark.slow

@@ -1,5 +1,6 @@
 """Which records get holes, and what the readers of entry logs make of them."""
 
+import errno
 import os
 from unittest.mock import patch
 
@@ -245,6 +246,42 @@ def test_a_ledger_that_returns_keeps_its_new_entries(log):
     assert (log.verify(), log.scrub()) == (LogState.OK, [])
     assert run_to_end(log.collector.compact([0])).deleted_ids == [0]
     log.assert_intact(1, 2, 4)
+
+
+def test_the_holes_of_a_ledger_that_returns_are_not_live_after_the_records_are_lost(log, tmp_path):
+    _, live_bytes = log.usage(0)
+    log.delete(2)
+    log.punch()
+    log.put(2, ENTRY_IDS)
+    log.flush()
+    log.collector.usage.drop_records([0])
+    log.close()
+    again = Disk(tmp_path)
+    again.refresh()
+    assert again.usage(0)[1] == live_bytes * 3 // 4
+    again.close()
+
+
+def test_the_space_of_many_extents_is_not_taken_for_missing_holes(log):
+    log.delete(1)
+    log.punch()
+    log.delete(3)
+    allocated_bytes, punch_hole = OsFs.allocated_bytes, OsFs.punch_hole
+    with (
+        patch.object(OsFs, "allocated_bytes", lambda *given: allocated_bytes(*given) + 32 * KIB),
+        patch.object(OsFs, "punch_hole", autospec=True, side_effect=punch_hole) as punches,
+    ):
+        log.punch()
+    assert punches.call_count == FLUSHES
+
+
+def test_a_log_whose_punch_fails_is_compacted_instead(log):
+    log.delete(2)
+    with patch.object(OsFs, "punch_hole", side_effect=OSError(errno.EBUSY, "busy")):
+        with pytest.raises(OSError, match="busy"):
+            log.punch()
+        assert log.punch() == 0
+    assert log.compact()[0].deleted_ids == [0]
 
 
 @both_digests
