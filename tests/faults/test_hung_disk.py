@@ -186,6 +186,8 @@ async def loaded_bookie(cluster: Cluster, *settings: str, count: int = 2) -> Asy
             await asyncio.gather(*map(load.write, (HUNG, HEALTHY)))
             await asyncio.gather(*(load.write(each, 100) for each in (HUNG_GARBAGE, HEALTHY_GARBAGE)))
             await load.admin.flush_bookie(NAME)
+            for log in disks.root.glob("ledgers*/current/0.log"):  # a linked log gets no holes
+                (disks.root.parent / f"{log.parents[1].name}.link").hardlink_to(log)
             await asyncio.gather(*map(load.write, (HUNG, HEALTHY)))
             yield load
             disks.thaw()
