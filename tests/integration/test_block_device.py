@@ -75,6 +75,17 @@ def test_a_hard_disk_seeks_only_between_distant_requests(tmp_path):
         assert device.counts.since(sequential).operations >= 16
 
 
+def test_a_hard_disk_rewrites_a_block_only_after_a_revolution(tmp_path):
+    with block_device(tmp_path / "mount", HDD, DEVICE_MIB) as device:
+        write_synced(device.mount / "file", bytes(4096))
+        with (device.mount / "file").open("r+b") as file:
+            before = device.counts
+            for _ in range(16):
+                os.pwrite(file.fileno(), bytes(4096), 0)
+                os.fdatasync(file.fileno())
+        assert device.counts.since(before).operations >= 16
+
+
 @pytest.mark.parametrize("file_system", FILE_SYSTEMS)
 @pytest.mark.parametrize("sector_bytes", [512, 4096])
 def test_direct_writes_must_be_aligned_to_the_sectors(tmp_path, file_system, sector_bytes):

@@ -63,13 +63,14 @@ static void reply(uint64_t unique, int error, const void *body, size_t bytes)
 }
 
 /* Occupy the device with a request, and return the time of its end. */
-static int64_t charge(uint64_t offset, uint64_t bytes)
+static int64_t charge(uint64_t offset, uint64_t bytes, bool is_read)
 {
     static int64_t idle_at_ns, head;
     int64_t bytes_per_s = control->bytes_per_s, operations, cost_ns, own_ns;
     int64_t transfer_ns = bytes_per_s ? (int64_t)((double)bytes * NS_PER_S / (double)bytes_per_s) : 0;
     if (control->rotates) {
-        operations = llabs((int64_t)offset - head) > NEARBY_BYTES;
+        /* The track's buffer serves a read behind the head, but a write there must wait for the next revolution. */
+        operations = llabs((int64_t)offset - head) > NEARBY_BYTES || (!is_read && (int64_t)offset < head);
         own_ns = cost_ns = transfer_ns + operations * control->operation_ns;
     } else { /* The limit of IOPS delays the following requests, not this one. */
         operations = (int64_t)((bytes + OPERATION_BYTES - 1) / OPERATION_BYTES);
@@ -93,7 +94,8 @@ static bool submit(const struct fuse_in_header *in, uint64_t offset, uint64_t by
         return false;
     }
     /* A loop device sends discards and writes of zeros alike, and only the latter take time. */
-    int64_t due_ns = in->opcode == FUSE_FALLOCATE && control->is_trimming ? now_ns() : charge(offset, bytes);
+    bool is_free = in->opcode == FUSE_FALLOCATE && control->is_trimming;
+    int64_t due_ns = is_free ? now_ns() : charge(offset, bytes, in->opcode == FUSE_READ);
     pending[received++ % PENDING_MAX] = (struct pending){in->unique, offset, in->opcode, (uint32_t)bytes, due_ns};
     return true;
 }
