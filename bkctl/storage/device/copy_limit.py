@@ -15,7 +15,7 @@ _SAMPLE_BYTES_MIN = 4 << 20  # a smaller flush consists mostly of its syncs
 _SAMPLES = 4
 
 # Flushes that copy nothing do not show that the device has become faster, so two of them copy again after
-# this time. At the highest rate, that slows down less than 1 % of the adds.
+# this time.
 _COPIES_AGE_S_MAX = 600.0
 
 # A cold reader pays one operation for each piece. These bounds leave it 24 MB/s of a volume with 3,000 IOPS,
@@ -25,15 +25,15 @@ _PIECE_OPERATIONS_MIN = 1 / 16  # the duration of a piece's transfer
 
 
 class CopyLimit:
-    """Compares the rate of adds with that which recent copies could have sustained."""
+    """Compares the rate at which a flush's entries have arrived with that which recent copies sustained."""
 
     def __init__(self) -> None:
-        self._adds = RateEstimate(0.0, samples_max=_SAMPLES)
+        self._added_per_s = 0.0
         self._sustained = RateEstimate(math.inf, samples_max=_SAMPLES, age_s_max=_COPIES_AGE_S_MAX)
 
-    def note_adds(self, size_bytes: int, took_s: float, now_s: float) -> None:
-        """Note the adds between the starts of two flushes."""
-        self._adds.note(size_bytes, took_s, now_s)
+    def note_adds(self, size_bytes: int, took_s: float) -> None:
+        """Note the adds of the flush that begins now, which have arrived since the last one began."""
+        self._added_per_s = size_bytes / took_s if took_s else 0.0
 
     def note_flush(self, copied_bytes: int, journal_bytes: int, took_s: float, now_s: float) -> None:
         """Note a flush that has just ended, and what the journal has written meanwhile."""
@@ -45,6 +45,6 @@ class CopyLimit:
 
         A fast device always keeps up, because the CPU limits its flushes first.
         """
-        if model.is_fast or self._adds.per_s(now_s) <= _LIMIT_SHARE * self._sustained.per_s(now_s):
+        if model.is_fast or self._added_per_s <= _LIMIT_SHARE * self._sustained.per_s(now_s):
             return None
         return max(_PIECE_BYTES_MIN, int(_PIECE_OPERATIONS_MIN * model.piece_bytes))

@@ -52,7 +52,7 @@ class FlushIo:
             self._scheduler.added_bytes(),
             self._measured_bytes,
         )
-        self._copy_limit.note_adds(added_bytes - self._first_added_bytes, now_s - self._began_s, now_s)
+        self._copy_limit.note_adds(added_bytes - self._first_added_bytes, now_s - self._began_s)
         self._began_s = self._step_began_s = now_s
         self._needs.flush_ended_s, self._first_added_bytes = math.inf, added_bytes
         try:
