@@ -250,15 +250,14 @@ class GroupQueue[Append: tuple[Sequence[_Buffer], int, object, bool, object]]:
         It returns the number of groups, the size of their appends, and the end of the last one.
         """
 
-def write_synced(fd: int, buffers: list[_Buffer], offset: int, /) -> tuple[int, int]:
-    """Write the buffers and sync the file, without the GIL.
+def write_synced(fd: int, buffers: list[_Buffer], offset: int, syncs: bool, /) -> tuple[int, int]:
+    """Write the buffers and optionally sync the file, without the GIL.
 
     Returns:
         The `time.monotonic_ns()` after the write, and the sync's errno or 0.
 
     Raises:
         OSError: The write failed.
-        ValueError: There are more than 1,024 buffers.
     """
 
 # Adds

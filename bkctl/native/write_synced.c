@@ -1,12 +1,16 @@
-/* Writes and syncs one group commit of the journal. Python version: storage/fs.py. */
+/* Writes and syncs one group commit of the journal, or writes one step of a flush. Python version: storage/fs.py. */
 
 #include "loops.h"
 
 #ifdef __linux__ /* elsewhere fdatasync(2) does not guarantee durability */
 
 #include <errno.h>
+#include <fcntl.h>
+#include <limits.h>
 #include <time.h>
 #include <unistd.h>
+
+enum { SLICE_BYTES = 512 << 10 };
 
 int64_t monotonic_ns(void)
 {
@@ -15,21 +19,42 @@ int64_t monotonic_ns(void)
     return (int64_t)now.tv_sec * 1000000000 + now.tv_nsec;
 }
 
+/* Write up to `size` bytes of the parts, which must have that many. */
+static ssize_t write_first(int fd, struct iovec *parts, size_t size, off_t offset)
+{
+    struct iovec *last = parts;
+    for (; size > last->iov_len && last - parts < IOV_MAX - 1; last++)
+        size -= last->iov_len;
+    size_t whole = last->iov_len;
+    last->iov_len = size < whole ? size : whole;
+    ssize_t written = pwritev(fd, parts, (int)(last - parts) + 1, offset);
+    last->iov_len = whole;
+    return written;
+}
+
+/* A large write goes to the device in slices, so that the device works while the rest is copied to the page cache. A
+ * direct write is never that large. The slices are aligned, because a folio that spans two would be written twice. */
 int write_parts(int fd, struct iovec *parts, int count, off_t offset)
 {
-    while (count) {
-        ssize_t written = pwritev(fd, parts, count, offset);
+    off_t end = offset;
+    for (int number = 0; number < count; number++)
+        end += (off_t)parts[number].iov_len;
+    while (offset < end) {
+        while (!parts->iov_len)
+            parts++;
+        off_t slice_end = end - offset > 2 * SLICE_BYTES ? (offset + 3 * SLICE_BYTES / 2) / SLICE_BYTES * SLICE_BYTES : end;
+        ssize_t written = write_first(fd, parts, (size_t)(slice_end - offset), offset);
         if (written < 0 && errno == EINTR)
             continue;
         if (written <= 0)
             return written ? errno : EIO;
+        if (slice_end < end) /* this does not wait, so it leaves any error to the sync */
+            sync_file_range(fd, offset, written, SYNC_FILE_RANGE_WRITE);
         offset += written;
-        for (; count && (size_t)written >= parts->iov_len; parts++, count--)
+        for (; (size_t)written > parts->iov_len; parts++)
             written -= (ssize_t)parts->iov_len;
-        if (count) {
-            parts->iov_base = (char *)parts->iov_base + written;
-            parts->iov_len -= (size_t)written;
-        }
+        parts->iov_base = (char *)parts->iov_base + written;
+        parts->iov_len -= (size_t)written;
     }
     return 0;
 }
@@ -40,15 +65,11 @@ PyObject *write_synced(PyObject *module, PyObject *arguments)
     (void)module;
     PyObject *buffers, *result = NULL;
     long long offset;
-    int fd, failed = 0, sync_failed = 0;
+    int fd, syncs, failed = 0, sync_failed = 0;
     Py_ssize_t held = 0;
-    if (!PyArg_ParseTuple(arguments, "iO!L:write_synced", &fd, &PyList_Type, &buffers, &offset))
+    if (!PyArg_ParseTuple(arguments, "iO!Lp:write_synced", &fd, &PyList_Type, &buffers, &offset, &syncs))
         return NULL;
     Py_ssize_t count = PyList_Size(buffers);
-    if (count > 1024) { /* IOV_MAX */
-        PyErr_SetString(PyExc_ValueError, "write_synced: too many buffers");
-        return NULL;
-    }
     Py_buffer *views = PyMem_Malloc(((size_t)count + 1) * sizeof *views);
     struct iovec *parts = PyMem_Malloc(((size_t)count + 1) * sizeof *parts);
     if (!views || !parts) {
@@ -64,7 +85,7 @@ PyObject *write_synced(PyObject *module, PyObject *arguments)
     Py_BEGIN_ALLOW_THREADS
     failed = write_parts(fd, parts, (int)count, offset);
     written_ns = monotonic_ns();
-    if (!failed)
+    if (syncs && !failed)
         sync_failed = fdatasync(fd) ? errno : 0;
     Py_END_ALLOW_THREADS
     if (failed) {

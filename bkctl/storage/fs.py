@@ -88,8 +88,11 @@ class Fs(Protocol):
     def write_all(self, fd: int, buffers: Sequence[Buffer], offset: int) -> None:
         """Write `buffers` consecutively, starting at `offset`. Memoryviews must have the byte format."""
 
+    def write_streamed(self, fd: int, buffers: list[Buffer], offset: int) -> None:
+        """Call `write_all`. The device may already store the first megabytes while the others are copied."""
+
     def write_synced(self, fd: int, buffers: list[Buffer], offset: int) -> int:
-        """Call `write_all` and `fdatasync`, and return the `time.monotonic_ns()` between the two.
+        """Call `write_streamed` and `fdatasync`, and return the `time.monotonic_ns()` between the two.
 
         Raises OSError if the write failed, and SyncFailedError if only the sync failed.
         """
@@ -241,6 +244,9 @@ class OsFs:
             if written < size_bytes:
                 self.write(fd, memoryview(b"".join(chunk))[written:], offset + written)
             offset += size_bytes
+
+    def write_streamed(self, fd: int, buffers: list[Buffer], offset: int) -> None:
+        self.write_all(fd, buffers, offset)
 
     def write_synced(self, fd: int, buffers: list[Buffer], offset: int) -> int:
         self.write_all(fd, buffers, offset)
@@ -398,10 +404,16 @@ class NativeFs(OsFs):
             for found in _read_parts(parts)
         ]
 
+    def write_streamed(self, fd: int, buffers: list[Buffer], offset: int) -> None:
+        if _write_synced is None:
+            self.write_all(fd, buffers, offset)
+        else:
+            _write_synced(fd, buffers, offset, False)
+
     def write_synced(self, fd: int, buffers: list[Buffer], offset: int) -> int:
         if _write_synced is None:
             return super().write_synced(fd, buffers, offset)
-        written_ns, failure = _write_synced(fd, buffers, offset)
+        written_ns, failure = _write_synced(fd, buffers, offset, True)
         if failure:
             raise SyncFailedError(OSError(failure, os.strerror(failure)))
         return written_ns

@@ -19,7 +19,7 @@
 
 /* The headers that declare the wrapped functions are left out, so that one signature serves them all. */
 long syscall(long number, ...);
-enum { SYNCED_WRITE = 2 | 4, NO_WAIT = 8, PATH_BYTES = 1024, REPORT_BYTES = 1 << 20 };
+enum { SYNCED_WRITE = 2 | 4, NO_WAIT = 8, WAIT_AFTER = 4, PATH_BYTES = 1024, REPORT_BYTES = 1 << 20 };
 enum { WORKING, ARMED, HUNG };
 enum { VOLUMES = 32, MOUNTS = 64, FILE_SLOTS = 16381, PAGE_SLOTS = 262139, FILE_TYPE = 0170000, DIRECTORY = 0040000 };
 enum { PAGE_BYTES = 4096, NEARBY_BYTES = 128 << 10, OPERATION_BYTES = 256 << 10, SYNC_STEP_BYTES = 4 << 20 };
@@ -338,6 +338,9 @@ static Volume *enter_file(const char *call, long fd) {
          if (volume_at(old_fd, old) != volume_at(new_fd, new)) return (errno = EXDEV, -1), )
 /* No test cuts the power, and a slow real sync could make a healthy directory time out. */
 #define SYNC(name) WRAP(name, charge_sync(enter_file(#name, a), a); return 0, )
+/* Without a wait, it leaves the dirty bytes to the next sync. */
+#define WRITE_BACK(name) \
+    WRAP(name, Volume *volume = enter_file(#name, a); if (d & WAIT_AFTER) charge_sync(volume, a); return 0, )
 #define WRITE(name, flags) WRAP(name, Volume *volume = enter_file(#name, a), charge_write(volume, a, result, flags))
 #define PREFETCH(name) WRAP(name, Read read = begin_read(enter_file(#name, a), a, b), charge_read(read, 0))
 /* Nothing of a hung directory is in the page cache. */
@@ -361,7 +364,7 @@ READ(read, -1, 0) READ(readv, -1, 0) BOTH(READ, pread, d, 0) BOTH(READ, preadv, 
 READ(preadv2, d, e) READ(preadv64v2, d, e) BOTH(PREFETCH, posix_fadvise) PREFETCH(readahead)
 WRITE(write, 0) WRITE(writev, 0) BOTH(WRITE, pwrite, 0) BOTH(WRITE, pwritev, 0) WRITE(pwritev2, e) WRITE(pwritev64v2, e)
 BOTH(FD, ftruncate) BOTH(FD, fallocate) BOTH(FD, posix_fallocate) FD(close) FD(flock)
-SYNC(fsync) SYNC(fdatasync) SYNC(sync_file_range) POLL(epoll_wait) POLL(epoll_pwait)
+SYNC(fsync) SYNC(fdatasync) WRITE_BACK(sync_file_range) POLL(epoll_wait) POLL(epoll_pwait)
 
 /* The C extension calls preadv2 by its number. */
 long syscall(long number, ...) {

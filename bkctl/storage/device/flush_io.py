@@ -69,6 +69,14 @@ class FlushIo:
         """Return the size of the pieces that should stay in the journal, or None if copies keep up."""
         return self._copy_limit.piece_bytes_min(self._scheduler.model, time.monotonic())
 
+    @property
+    def streams(self) -> bool:
+        """Whether a step's write overlaps its transfer, and counts towards it.
+
+        On a fast device that would gain little, and the measurement would be that of the CPU.
+        """
+        return not self._scheduler.model.is_fast
+
     def next_step(self) -> tuple[int, int]:
         """Return the size of the next step, and the number of probes that precede it."""
         scheduler, now_s = self._scheduler, time.monotonic()

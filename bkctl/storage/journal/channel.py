@@ -16,17 +16,14 @@ from bkctl.storage.journal.settings import JournalSettings
 from bkctl.storage.page_cache import DROPPED_BYTES
 
 # Small groups need low latency, and go to `direct`. Large groups need throughput, and go through the page
-# cache into reserved blocks, which is at least twice as fast as a growing file.
+# cache into reserved blocks, which is at least twice as fast as a growing file. Their entries may stay in the
+# file, and readers then find them in that cache.
 #
-# - These were no faster: RWF_DSYNC, direct I/O for large groups, syncing two or three groups concurrently,
-#   and pausing 0.5 or 1 ms between groups.
+# - On a fast disk, these were no faster: RWF_DSYNC, syncing two or three groups concurrently, and pausing 0.5
+#   or 1 ms between groups.
 # - Old files are not reused, because a replay recognizes the end of the data and a torn write by zeros.
 # - A group must not be written while the previous one is syncing, because after a power failure the older
 #   group could be incomplete.
-
-# Buffers are joined if they need more than one system call, because each call may wait for the GIL. Joining
-# fewer gains nothing: passing 512 buffers of 1 KiB costs 36 us, and joining them 33 us.
-_PARTS_MAX = 1024
 
 WriteGroups = Callable[
     [int, memoryview | None, int, int, int, int, bytes, int, bytes, int, bool],
@@ -131,8 +128,6 @@ class JournalChannel:
         return written_ns
 
     def _write_cached(self, parts: list[Buffer], *, sync: bool) -> int:
-        if len(parts) > _PARTS_MAX:
-            parts = [b"".join(parts)]
         if sync:
             return self._fs.write_synced(self._fd, parts, self.position)
         self._fs.write_all(self._fd, parts, self.position)

@@ -20,6 +20,6 @@ class JournalSettings:
     backups_max: int = 5  # files that are kept before the mark: journalMaxBackups
     sync_data: bool = True  # if False, tokens complete when written: journalSyncData
     write_format: int = journal_format.VERSION_DEFAULT  # 4 to 6: journalFormatVersionToWrite
-    group_bytes_max: int = 4 * _MIB  # a group of this size accepts no further append
+    group_bytes_max: int = 8 * _MIB  # a group of this size accepts no further append
     sync_interval_ms: int = 1000  # with sync_data False: journalPageCacheFlushIntervalMSec
     entry_log: bool = False  # the files become entry logs: see storage.journal.entry_logs

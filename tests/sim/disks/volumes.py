@@ -397,6 +397,9 @@ class VolumeFs:
     def write_all(self, fd: int, buffers: Sequence[Buffer], offset: int) -> None:
         self._write(fd, offset, b"".join(buffers))
 
+    def write_streamed(self, fd: int, buffers: list[Buffer], offset: int) -> None:
+        self.write_all(fd, buffers, offset)
+
     def write_synced(self, fd: int, buffers: list[Buffer], offset: int) -> int:
         self.write_all(fd, buffers, offset)
         try:

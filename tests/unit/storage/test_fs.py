@@ -2,6 +2,7 @@
 
 import errno
 import os
+import random
 import time
 from collections.abc import Sequence
 from pathlib import Path
@@ -10,7 +11,7 @@ from types import SimpleNamespace
 import pytest
 
 from bkctl.storage import fs as fs_module
-from bkctl.storage.fs import NativeFs, OsFs, SyncFailedError, read_file, write_file
+from bkctl.storage.fs import NativeFs, OsFs, SyncFailedError, open_file, read_file, write_file
 from bkctl.storage.scrub.uncached import new_buffer, read_range
 from tests.support.open_files import open_files
 from tests.support.polling import eventually
@@ -187,6 +188,19 @@ def test_a_group_is_written_and_synced_in_one_step(kind: type[OsFs], tmp_path: P
     assert began_ns <= written_ns <= time.monotonic_ns()
     assert fs.read(fd, 100, 0) == b"\0\0onetwothree"
     fs.close(fd)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("method", ["write_streamed", "write_synced"])
+@pytest.mark.parametrize(
+    "sizes", [[], [0], [3 << 20], [1 << 19] * 5, [700] * 4000, [1 << 20, 0, 1], [0] * 2000 + [9, 2 << 20, 0]]
+)
+def test_a_write_in_slices_has_every_byte_in_its_place(method, sizes, tmp_path):
+    fs, buffers = NativeFs(), [*map(random.Random(0).randbytes, sizes)]
+    for offset in (0, 1, (1 << 19) - 1):
+        with open_file(fs, path := tmp_path / str(offset), os.O_RDWR | os.O_CREAT) as fd:
+            getattr(fs, method)(fd, buffers, offset)
+        assert path.read_bytes()[offset:] == b"".join(buffers)
 
 
 @pytest.mark.parametrize("kind", [OsFs, NativeFs])
