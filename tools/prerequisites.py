@@ -121,7 +121,7 @@ NEEDS: dict[str, list[Prerequisite]] = {
     "lint": _COMPILER,
     "test-system": _SYSTEM,
     "test-sanitizers": [*_COMPILER, _program("gcc")],  # Debian's gcc includes the sanitizers' libraries
-    "test-long": _LONG,
+    "test-long": [*_LONG, _program("mkfs.ext4", "e2fsprogs"), _program("mkfs.xfs", "xfsprogs")],
     "test-selection": [*_LONG, *_INTEROP],
     "test-upgrade": [
         *_COMPILER,

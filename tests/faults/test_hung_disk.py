@@ -56,6 +56,24 @@ WORK = {
     "scrub": "/ledgers/current/0.log",
     "recovery": "",
 }
+# A bookie that accesses the path "punching" after it has written a filler, and before its hole.
+MARKS_HOLES = """
+import os, sys
+from bkctl.__main__ import main
+from bkctl.storage.fs import OsFs
+from bkctl.storage.gc import pieces
+
+marker, punch_hole = sys.argv.pop(1), OsFs.punch_hole
+
+def marked(fs, fd, offset, size_bytes):
+    if offset < fs.size(fd):
+        os.path.exists(marker)
+    return punch_hole(fs, fd, offset, size_bytes)
+
+OsFs.punch_hole = marked
+pieces.hole_bytes_min = lambda model: pieces.HOLE_BYTES_MIN  # a busy machine looks like a hard disk
+main()
+"""
 
 
 @pytest.fixture
@@ -227,6 +245,20 @@ async def test_a_hung_directory_affects_only_its_own_ledgers(cluster: Cluster, k
             with suppress(BkctlError):
                 await working
         assert await eventually_async(load.session) == session
+
+
+async def test_a_directory_that_hangs_before_a_hole_affects_only_its_own_ledgers(cluster: Cluster) -> None:
+    async with loaded_bookie(cluster) as load:
+        root = cluster.disks.root
+        (root.parent / "ledgers.link").unlink()
+        assert await asyncio.to_thread(load.bookie.stop) == 0
+        load.bookie.program = [sys.executable, "-c", MARKS_HOLES, str(root / "ledgers/punching")]
+        load.bookie.start(wait=False)
+        await load.reconnect()
+        cluster.disks.hang("ledgers", "punching")
+        await load.work("compaction")
+        await load.wait_until_blocked()
+        await load.check_nothing_waits()
 
 
 @pytest.mark.parametrize("kind", KINDS)
