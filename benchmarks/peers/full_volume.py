@@ -6,7 +6,7 @@ One bookie has its journal and its ledger directory on a new ext4 or XFS, which 
 shares refer to the size of its device, which is in memory. Each step starts on an empty volume, to which the
 Java client writes `--volumes` times its size (`java/Retention.java`). The client keeps its schedule however
 late the responses are, so a share is *sustained* if no add fails. A bisection tries three or four of the
-shares.
+shares. The latencies omit the first tenth of a step, in which the client's JIT compiler is still at work.
 
 "Rewritten" is the size of all entry logs that existed, less the added entries, and "Written" is all that the
 device has received, both for each byte added. "For each freed" is the price of reclaiming space: how much

@@ -29,10 +29,12 @@ public final class Retention {
     private final long ledgerEntries;
     private final long intervalNanos;
     private final long began = System.nanoTime();
+    private final long warm;
     private final long end;
     private final List<Queue<Ledger>> closed = List.of(new ArrayDeque<>(), new ArrayDeque<>());
     private final AtomicLong[] liveBytes = {new AtomicLong(), new AtomicLong()};
     private final Latencies latencies = new Latencies();
+    private final AtomicLong addedBytes = new AtomicLong();
     private final AtomicLong failures = new AtomicLong();
     private final Phaser openLedgers = new Phaser(1);
 
@@ -54,7 +56,10 @@ public final class Retention {
             users.incrementAndGet();
             handle.appendAsync(payload).whenComplete((entryId, error) -> {
                 if (error == null) {
-                    latencies.record(System.nanoTime() - due);
+                    if (due >= warm) {
+                        latencies.record(System.nanoTime() - due);
+                    }
+                    addedBytes.addAndGet(payload.length);
                     bytes.addAndGet(payload.length);
                     liveBytes[topic].addAndGet(payload.length);
                 } else {
@@ -83,6 +88,7 @@ public final class Retention {
         ledgerEntries = arguments.get("ledger_bytes").asLong() / payload.length;
         intervalNanos = (long) (1e9 * WRITERS * payload.length / arguments.get("bytes_per_s").asDouble());
         end = began + (long) (1e9 * arguments.get("seconds").asDouble());
+        warm = began + (end - began) / 10;
     }
 
     /** {size, bytes_per_s, seconds, ledger_bytes, live_bytes}. The latency of an add starts when it is due. */
@@ -94,7 +100,7 @@ public final class Retention {
                 .toList().forEach(CompletableFuture::join);
         load.openLedgers.arriveAndAwaitAdvance();
         Map<String, Object> result = load.latencies.figures("");
-        result.put("added_bytes", load.latencies.count() * load.payload.length);
+        result.put("added_bytes", load.addedBytes.get());
         result.put("failed_adds", load.failures.get());
         return result;
     }
