@@ -107,7 +107,7 @@ sim-mutants: $(READY) native ## reintroduce known defects, and check that the si
 	$(BIN)/python -m tests.sim.operator --mutants
 	$(BIN)/python -m tests.sim.disks --mutants
 	$(BIN)/python -m tests.sim.space --mutants
-	$(PYTEST) $(WORKERS) --tier mutants tests/sim
+	$(PYTEST) $(WORKERS) --tier mutants tests/sim tests/unit/server/gc tests/unit/storage/gc
 
 crash-points: $(READY) native ## cut a bookie's power at every disk operation, and count these points
 	$(PYTEST) $(WORKERS) --tier default,system,long \

@@ -32,7 +32,7 @@ class Punching:
         self._thread = thread
         self._sweeper = sweeper
         self._ratio = ratio
-        self._steps: Steps[int] | None = None
+        self._steps: list[Steps[int]] = []
 
     def due_logs(self) -> list[Candidate]:
         """Return the logs that should get holes now, the sparsest first."""
@@ -43,9 +43,9 @@ class Punching:
         return [each for each in sparse if each.log_id not in self._collector.sources]
 
     def interrupt(self) -> None:
-        """Abort the work on the current log, which loses no data."""
-        if self._steps is not None:
-            self._thread.interrupt(self._steps)
+        """Abort the work on the current logs, which loses no data."""
+        for steps in self._steps:
+            self._thread.interrupt(steps)
 
     async def run(self, *, awaits_clearance: bool) -> bool:
         """Punch the logs that are due, and update the survey. Return whether there were any.
@@ -56,9 +56,8 @@ class Punching:
             return False
         self.is_running = True
         try:
-            for each in due:
-                if each.ratio < self._ratio():  # a pause or the freed space may have lowered it
-                    await self._punch(each.log_id)
+            for each in sorted(due, key=self._needs_scan):
+                await self._punch(each, yields=self._needs_scan(each))
             await self._sweeper.run(awaits_clearance=awaits_clearance)
         except BkctlError, OSError, CompactionStoppedError:
             await self._sweeper.run(awaits_clearance=False)
@@ -67,17 +66,30 @@ class Punching:
             self.is_running = False
         return True
 
-    async def _punch(self, log_id: int) -> None:
-        shared = self._shared
-        steps = self._steps = self._collector.punch(log_id)
+    def _needs_scan(self, log: Candidate) -> bool:
+        return log.log_id not in self._collector.pieces
+
+    async def _punch_unscanned(self) -> None:
+        """Punch the due logs that need no scan, because one on a busy bookie can outlast the free space."""
+        if due := [each for each in self.due_logs() if not self._needs_scan(each)]:
+            for each in due:
+                await self._punch(each, yields=False)
+            await self._sweeper.run(awaits_clearance=False)
+
+    async def _punch(self, log: Candidate, *, yields: bool) -> None:
+        if log.ratio >= self._ratio():  # a pause or the freed space has lowered it
+            return
+        shared, steps = self._shared, self._collector.punch(log.log_id)
+        self._steps.append(steps)
         try:
             while isinstance(reached := await self._thread.advance(steps), Copied):
-                pass
+                if yields:
+                    await self._punch_unscanned()
         except BkctlError, OSError, CompactionStoppedError:
             await self._thread.abandon(steps)
             raise
         finally:
-            self._steps = None
+            self._steps.remove(steps)
         if reached:
             shared.labels.note_change()
             shared.counters.reclaimed_bytes += reached

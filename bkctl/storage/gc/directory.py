@@ -20,6 +20,7 @@ from bkctl.storage.fs import Fs
 from bkctl.storage.gc.compaction import CompactionResult, Compactor, Limits
 from bkctl.storage.gc.holes import HolePuncher
 from bkctl.storage.gc.log_usage import EntryLogMetadataStore, EntryLogUsage, LogUsage
+from bkctl.storage.gc.piece_tables import PieceTables
 from bkctl.storage.gc.source_locator import find_superseded
 from bkctl.storage.gc.steps import Steps
 from bkctl.storage.gc.unindexed import UnindexedRecords
@@ -38,6 +39,7 @@ class DirectoryCollector:
     Attributes:
         stopped: Any thread may set this event to abort the running call with CompactionStoppedError.
         sources: The logs that are being compacted.
+        pieces: Has the logs that get holes without a scan.
     """
 
     def __init__(
@@ -63,12 +65,14 @@ class DirectoryCollector:
         self.stopped = threading.Event()
         self.sources: Sequence[int] = ()
         self.unindexed = UnindexedRecords(storage, fs, is_cleared)
+        self.pieces = PieceTables()
+        storage.flusher.on_copied = self.pieces.add_copies
         self._fs = fs
         self._open_metadata = open_metadata
         self._metadata: EntryLogMetadataStore | None = None
         self._compactor: Compactor | None = None  # like `usage`, from the first `refresh` on
         self._puncher: HolePuncher | None = None
-        self._punched_id: int | None = None
+        self._punched_ids: set[int] = set()
 
     def refresh(self, closed_ids: Collection[int]) -> Steps[None]:
         """Recover interrupted compactions, and update the usage of the closed logs.
@@ -101,6 +105,7 @@ class DirectoryCollector:
                 self.usage,
                 self.unindexed,
                 self._compactor,
+                self.pieces,
                 self._check,
                 separate_index=self.separate_index,
             )
@@ -129,7 +134,7 @@ class DirectoryCollector:
     def dead_logs(self) -> list[int]:
         """Return the logs that have no live ledger, and that nothing else keeps."""
         assert self.usage is not None
-        in_use = {*self.sources, self._punched_id}
+        in_use = {*self.sources, *self._punched_ids}
         return [
             log_id
             for log_id, usage in self.usage.logs.items()
@@ -153,18 +158,18 @@ class DirectoryCollector:
     def punch(self, log_id: int) -> Steps[int]:
         """Punch holes into one of `compactable_logs`, and return their size. Raises as `compact`.
 
-        A compaction of other logs may be in progress, but none may start meanwhile.
+        Other logs may be getting holes or a compaction, but no compaction may start meanwhile.
         """
         assert self._puncher is not None
         assert self.usage is not None
         assert log_id not in self.sources
         if log_id not in self.usage.logs or not self.may_punch(log_id, self.usage.logs[log_id]):
             return 0  # it was deleted, or found corrupt, before the first step
-        self._punched_id = log_id
+        self._punched_ids.add(log_id)
         try:
             return (yield from self._puncher.punch(log_id))
         finally:
-            self._punched_id = None
+            self._punched_ids.remove(log_id)
 
     def repaired_logs(self) -> dict[int, LogUsage]:
         """Return the usage of the closed corrupt logs whose entries the scrubber has repaired."""

@@ -1,13 +1,13 @@
 """Frees the dead records of a sealed entry log in place, without copying or changing the index.
 
-    scan and check  ->  sync the index  ->  await the reads  ->  announce the holes in the header, sync
+    find the pieces  ->  sync the index  ->  await the reads  ->  announce the holes in the header, sync
       ->  write the heads of the fillers, sync  ->  punch their insides
 
 Invariants:
 
-1. A record is replaced only if a compaction or the deletion of its log could discard it. The same check
-   decides that (`Compactor.examine`), and the index that makes it dead is durable first. A separate index
-   needs a commit of the labels too.
+1. A record is replaced only if a compaction or the deletion of its log could discard it. Its ledger is known
+   from the flush that wrote it, or else from the check of a compaction (`Compactor.examine`). The index that
+   makes it dead is durable first. A separate index needs a commit of the labels too.
 2. No read that may have looked up such a record is still running, because it would return zeros.
 3. The header announces a filler durably before it is written, so that a reader can tell it from corruption.
 4. A head is written and synced before its hole, because upstream's scans end at zeros, and its compactors
@@ -38,6 +38,7 @@ from bkctl.storage.fs import Fs, is_disk_full, open_file
 from bkctl.storage.gc import pieces as layout
 from bkctl.storage.gc.compaction import Compactor, batches_of
 from bkctl.storage.gc.log_usage import EntryLogUsage, LogUsage, read_log, read_map
+from bkctl.storage.gc.piece_tables import PieceTables
 from bkctl.storage.gc.pieces import DEAD, Filler, PieceFinder, Pieces
 from bkctl.storage.gc.records import Records
 from bkctl.storage.gc.source_locator import Lookup, SourceLocator
@@ -48,7 +49,6 @@ from bkctl.storage.scrub.uncached import is_bad_data
 from bkctl.storage.sparse import punched_bytes
 
 NEW_SHARE_MIN = 0.01  # of a log; less garbage is not worth a scan
-_TABLE_BYTES_MAX = 4 << 20  # the pieces of about 30 GiB of logs, or more if few ledgers are active
 _SCATTERED_COST_BYTES = 64 << 10  # what a head or a small hole counts towards a step
 _LARGE_SHARE_MIN = 0.25  # of the live bytes; further scans of a more scattered log would only delay its copy
 _EXTENTS_SHARE = 1 / 128  # of a file's space, at most, is the file system's list of its extents
@@ -60,10 +60,7 @@ class _BadLogError(Exception):
 
 
 class HolePuncher:
-    """Punches holes into the logs of one directory, on the GC thread.
-
-    It remembers the pieces of the logs that it has scanned last, so that a further deletion needs no read.
-    """
+    """Punches holes into the logs of one directory, on the GC thread."""
 
     def __init__(
         self,
@@ -72,6 +69,7 @@ class HolePuncher:
         usage: EntryLogUsage,
         unindexed: UnindexedRecords,
         compactor: Compactor,
+        tables: PieceTables,
         check: Callable[[], None],
         *,
         separate_index: bool,
@@ -81,17 +79,16 @@ class HolePuncher:
         self._usage = usage
         self._unindexed = unindexed
         self._compactor = compactor
+        self._tables = tables
         self._check = check
         self._separate_index = separate_index
         self._is_supported: bool | None = None  # by the file system; unknown before the first attempt
-        self._tables: dict[int, Pieces] = {}  # by log id, the least recently used first
         self._left_bytes: dict[int, float] = {}  # the garbage that the last attempt has left in each log
 
     def forget_deleted(self) -> None:
         """Drop what is known about the logs that no longer exist."""
-        for known in (self._tables, self._left_bytes):
-            for log_id in known.keys() - self._usage.logs.keys():
-                del known[log_id]
+        for log_id in self._left_bytes.keys() - self._usage.logs.keys():
+            del self._left_bytes[log_id]
 
     def is_worthwhile(self, log_id: int, usage: LogUsage) -> bool:
         """Return whether a log with this usage has enough garbage that no attempt has seen.
@@ -133,7 +130,7 @@ class HolePuncher:
         return size_bytes
 
     def _punch(self, log_id: int, fd: int, usage: LogUsage) -> Steps[None]:
-        fs, pieces = self._fs, self._tables.pop(log_id, None)  # which is lost unless this call succeeds
+        fs, pieces = self._fs, self._tables.take(log_id)  # which is lost unless this call succeeds
         if fs.link_count(fd) != 1:
             return
         read = partial(read_log, fs, fd)
@@ -150,9 +147,8 @@ class HolePuncher:
             return
         if self._unindexed.keep_for(log_id, (i for i in mapped if not self._storage.is_stored(i))):
             return
-        repeats = False
-        if pieces is None:
-            has_duplicates = was_journal or usage.superseded_bytes >= layout.HOLE_BYTES_MIN
+        repeats, has_duplicates = False, was_journal or usage.superseded_bytes >= layout.HOLE_BYTES_MIN
+        if pieces is None or header.map_checksum is None or (has_duplicates and not header.hole_bytes):
             lookups = self._lookups(log_id, uses_index=has_duplicates)
             meter = StepMeter(self._compactor.step_bytes, self._check)
             check = yield from self._compactor.examine(log_id, lookups, partial(_take, finder, meter))
@@ -172,7 +168,7 @@ class HolePuncher:
                 if not (yield from self._replace(fd, announcement, fillers)):
                     return
         if layout.large_live_bytes(pieces, self._hole_bytes_min) >= _LARGE_SHARE_MIN * usage.live_bytes:
-            self._remember(log_id, pieces)
+            self._tables.keep(log_id, pieces)
         else:
             self._left_bytes[log_id] = math.inf
 
@@ -259,13 +255,6 @@ class HolePuncher:
             if meter.add(max(_SCATTERED_COST_BYTES, filler.new_bytes)):  # syncs stall while space is freed
                 yield Copied()
         return True
-
-    def _remember(self, log_id: int, pieces: Pieces) -> None:
-        tables = self._tables
-        tables[log_id] = pieces
-        size_bytes = sum(each.nbytes for each in tables.values())
-        while size_bytes > _TABLE_BYTES_MAX:
-            size_bytes -= tables.pop(next(iter(tables))).nbytes
 
 
 def _take(

@@ -37,10 +37,7 @@ class Filler(NamedTuple):
 
 
 class PieceFinder:
-    """Collects the pieces of a log whose entries end at `end`, from all batches of its scan.
-
-    Where pieces are smaller than a block on average, those are omitted to save memory, and get no hole.
-    """
+    """Collects the pieces of a log whose entries end at `end`, from all batches of its scan."""
 
     def __init__(self, read: Read, end: int) -> None:
         self._read = read
@@ -58,14 +55,7 @@ class PieceFinder:
         for start, end in zip(previous[~is_padding].tolist(), starts[~is_padding].tolist(), strict=True):
             self._add_fillers(start, end)
         starts, owners = np.where(is_padding, previous, starts), np.where(is_alive, records.ledger_ids, DEAD)
-        is_first = np.append(True, owners[1:] != owners[:-1]) | ~is_padding
-        is_first[1:] |= (is_first & ~holds_head(starts))[:-1]  # so that a filler can start at the next record
-        pieces = np.empty(np.count_nonzero(is_first), PIECE)
-        pieces["start"], pieces["end"] = starts[is_first], ends[np.roll(is_first, -1)]
-        pieces["owner"] = owners[is_first]
-        if len(pieces) > 2 + (ends[-1] - starts[0]) // BLOCK_BYTES:
-            pieces = pieces[pieces["end"] - pieces["start"] >= BLOCK_BYTES]
-        self._parts.append(pieces)
+        self._parts.append(pieces_of(starts, ends, owners))
 
     def finish(self) -> Pieces:
         """Return the pieces in file order."""
@@ -76,6 +66,24 @@ class PieceFinder:
         found = fmt.scan_fillers(self._read, start, end)
         rows = ((*span, PUNCHED if is_hole else DEAD) for *span, is_hole in found)
         self._parts.append(np.fromiter(rows, PIECE))
+
+
+def pieces_of(starts: NDArray[np.int64], ends: NDArray[np.int64], owners: NDArray[np.int64]) -> Pieces:
+    """Join ascending records into pieces.
+
+    If these are smaller than a block on average, such ones are omitted to save memory, and get no hole.
+    """
+    is_first = np.ones(len(starts) + 1, np.bool_)
+    is_first[1:-1] = (owners[1:] != owners[:-1]) | (starts[1:] != ends[:-1])
+    firsts = np.flatnonzero(is_first[:-1])
+    is_first[firsts[~holds_head(starts[firsts])] + 1] = True  # so that a filler can start at the next record
+    bounds = np.flatnonzero(is_first)
+    pieces = np.empty(len(bounds) - 1, PIECE)
+    pieces["start"], pieces["end"] = starts[bounds[:-1]], ends[bounds[1:] - 1]
+    pieces["owner"] = owners[bounds[:-1]]
+    if len(pieces) > 2 + (ends[-1] - starts[0]) // BLOCK_BYTES:
+        return pieces[pieces["end"] - pieces["start"] >= BLOCK_BYTES]
+    return pieces
 
 
 def _in_order(*parts: Pieces) -> Pieces:

@@ -416,9 +416,7 @@ class Machine:
             case Phase.COMPACTION:
                 return any(each.collector.sources for each in server.collector._directories.workers)
             case Phase.HOLES:
-                return any(
-                    each.collector._punched_id is not None for each in server.collector._directories.workers
-                )
+                return any(each.collector._punched_ids for each in server.collector._directories.workers)
             case Phase.RELOCATION:
                 return any(
                     self._has_published(each.collector) for each in server.collector._directories.workers

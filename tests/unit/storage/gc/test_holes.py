@@ -25,6 +25,7 @@ from bkctl.storage.gc.steps import Next
 from bkctl.storage.scrub.index_search import RangeFilter, pages_of
 from bkctl.storage.scrub.log_scan import LogScan
 from bkctl.types import DigestType
+from tests.sim.mutant import edited
 from tests.support.collection import delete_dead, punch_all, run_to_end
 from tests.support.ledger_directory import KEY, KIB, Disk
 from tests.support.packing import pack_entries
@@ -92,10 +93,17 @@ class Log(Disk):
             ]
 
 
+@pytest.fixture(params=["pieces of the flush", "pieces of a scan"])
+def is_scanned(request):
+    return "scan" in request.param
+
+
 @pytest.fixture
-def log(tmp_path, request):
+def log(tmp_path, request, is_scanned):
     with patch.object(DeviceModel, "note_sync"):  # the device stays a fast one, however slow this machine is
         log = Log(tmp_path, getattr(request, "param", DigestType.CRC32C))
+        if is_scanned:
+            log.collector.pieces.take(0)
         yield log
         log.close()
 
@@ -136,6 +144,13 @@ def test_a_further_deletion_needs_no_scan_and_its_holes_absorb_their_neighbours(
     assert delete_dead(log.collector) == [pytest.approx(4 * 59 * KIB, abs=20 * KIB)]
 
 
+def test_only_a_log_whose_pieces_are_unknown_is_read(log, is_scanned):
+    log.delete(2)
+    with patch.object(holes, "batches_of", side_effect=holes.batches_of) as scans:
+        assert log.punch() >= FREED_BYTES
+    assert scans.call_count == is_scanned
+
+
 def test_a_log_of_small_pieces_is_scanned_only_once(log):
     with patch.object(pieces, "HOLE_BYTES_MIN", 100 * KIB):
         log.delete(2)
@@ -172,7 +187,7 @@ def test_a_file_with_a_second_name_is_compacted_instead(log, tmp_path, steps_bef
     assert backup.read_bytes() == before
 
 
-def test_a_log_changes_only_after_the_labels_of_a_separate_index_and_the_running_reads(log):
+def punch_beside_a_separate_index(log):
     collector = log.collector
     collector.close()
     collector.separate_index = True
@@ -182,8 +197,19 @@ def test_a_log_changes_only_after_the_labels_of_a_separate_index_and_the_running
     waits = [
         each for each in collector.punch(0) if isinstance(each, Next) and log.path.read_bytes() == before
     ]
-    assert waits == [Next.STORAGE_CALL, Next.NEEDS_LABELS, Next.AWAITS_READS]
+    assert waits == [Next.STORAGE_CALL, Next.NEEDS_LABELS, Next.AWAITS_READS], "a change before a wait"
     assert log.path.read_bytes() != before
+
+
+def test_a_log_changes_only_after_the_labels_of_a_separate_index_and_the_running_reads(log):
+    punch_beside_a_separate_index(log)
+
+
+@pytest.mark.mutants
+def test_a_hole_before_the_labels_is_found(log):
+    mutant = edited(holes.HolePuncher, "_settle_index", ("yield Next.NEEDS_LABELS", "pass"))
+    with mutant, pytest.raises(AssertionError, match="before a wait"):
+        punch_beside_a_separate_index(log)
 
 
 def test_a_file_system_without_holes_keeps_its_logs_unchanged(log):
@@ -286,14 +312,18 @@ def test_a_log_whose_punch_fails_is_compacted_instead(log):
 
 @both_digests
 @pytest.mark.parametrize("field", ["ledger id", "size"])
-def test_a_live_record_that_looks_dead_gets_no_hole(log, field):
+def test_a_live_record_that_looks_dead_gets_no_hole(log, field, is_scanned):
     if field == "ledger id":
         log.overwrite(0, log.start_of(3, 0) + 11, b"\2")
     else:
         log.overwrite(0, log.start_of(2, 5), (log.start_of(3, 1) - log.start_of(2, 5) - 4).to_bytes(4))
-    before = log.path.read_bytes()
+    before, live = log.path.read_bytes(), slice(log.start_of(3, 0), log.start_of(2, PIECE_ENTRIES))
     log.delete(2)
-    assert (log.punch(), log.damaged(), log.path.read_bytes()) == (0, [0], before)
+    if is_scanned:
+        assert (log.punch(), log.damaged(), log.path.read_bytes()) == (0, [0], before)
+    else:
+        assert log.punch() >= FREED_BYTES
+        assert log.path.read_bytes()[live] == before[live]
 
 
 @pytest.mark.parametrize("damage", ["zeros", "filler", "lost head", "longer filler"])
