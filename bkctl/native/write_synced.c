@@ -48,7 +48,7 @@ int write_parts(int fd, struct iovec *parts, int count, off_t offset)
             continue;
         if (written <= 0)
             return written ? errno : EIO;
-        if (slice_end < end) /* this does not wait, so it leaves any error to the sync */
+        if (offset + written == slice_end && slice_end < end) /* without a wait, errors are left to the sync */
             sync_file_range(fd, offset, written, SYNC_FILE_RANGE_WRITE);
         offset += written;
         for (; (size_t)written > parts->iov_len; parts++)

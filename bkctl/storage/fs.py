@@ -43,6 +43,7 @@ _read_parts = extension.read_parts
 _write_synced = extension.write_synced
 
 _ZEROS = bytes(1 << 20)
+STREAMED_BYTES = 1 << 20  # two slices of native/write_synced.c
 _BUFFERS_PER_CALL = min(os.sysconf("SC_IOV_MAX"), 1024)
 
 # Syncs stall while their disk frees space, for up to 1.5 s with a 2 GiB file. Freeing consecutive 64 MiB
@@ -89,7 +90,7 @@ class Fs(Protocol):
         """Write `buffers` consecutively, starting at `offset`. Memoryviews must have the byte format."""
 
     def write_streamed(self, fd: int, buffers: list[Buffer], offset: int) -> None:
-        """Call `write_all`. The device may already store the first megabytes while the others are copied."""
+        """Call `write_all`. Above STREAMED_BYTES, the device may store one part while the next is copied."""
 
     def write_synced(self, fd: int, buffers: list[Buffer], offset: int) -> int:
         """Call `write_streamed` and `fdatasync`, and return the `time.monotonic_ns()` between the two.

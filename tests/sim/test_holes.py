@@ -57,6 +57,7 @@ def filled(layout):
     """Return a node whose ledgers 2 and 3 have adjacent pieces. The first starts at the end of a sector."""
     node = StorageNode(Disk(), **layout)
     node.start()
+    node.early_collector = collector_of(node)  # which learns the pieces from the flushes
     for first in (0, 3):
         node.add(1, first, b"a" * (4096 + 470))
         for ledger_id, entry_id in product((2, 3), range(first, first + 3)):
@@ -143,9 +144,9 @@ def check_after_restart(image, expected, layout, where):
     return punched(after)
 
 
-def lose_power_everywhere(layout):
+def lose_power_everywhere(layout, *, scans=True):
     node = filled(layout)
-    collector, points = collector_of(node), []
+    collector, points = collector_of(node) if scans else node.early_collector, []
     for ledger_id in (2, 3):  # the second holes absorb the first ones
         node.disk.operation = lambda *_: None
         node.delete(ledger_id)
@@ -166,6 +167,11 @@ def lose_power_everywhere(layout):
 @pytest.mark.parametrize("layout", LAYOUTS)
 def test_a_power_loss_between_or_within_fillers_and_holes_loses_nothing(layout):
     lose_power_everywhere(LAYOUTS[layout])
+
+
+@pytest.mark.system
+def test_a_power_loss_among_holes_that_needed_no_scan_loses_nothing():
+    lose_power_everywhere(_LARGE, scans=False)
 
 
 def test_the_duplicates_in_a_former_journal_count_as_garbage_and_get_holes():

@@ -31,6 +31,7 @@ class Disk:
         log_bytes: int = 8 * KIB,
         read_cache_bytes: int = 0,
         read_cache_bytes_max: int = 0,
+        cache_bytes: int = 640 * KIB,
     ) -> None:
         self.current = path / "current"
         self.fs = fs or OsFs()
@@ -38,7 +39,7 @@ class Disk:
             StorageSettings(
                 [path],
                 [path],
-                640 * KIB,
+                cache_bytes,
                 read_cache_bytes,
                 entry_log_bytes_max=log_bytes,
                 read_cache_bytes_max=read_cache_bytes_max,

@@ -67,7 +67,7 @@ class Punching:
         return True
 
     def _needs_scan(self, log: Candidate) -> bool:
-        return log.log_id not in self._collector.pieces
+        return self._collector.needs_scan(log.log_id, log.usage)
 
     async def _punch_unscanned(self) -> None:
         """Punch the due logs that need no scan, because one on a busy bookie can outlast the free space."""

@@ -39,7 +39,6 @@ class DirectoryCollector:
     Attributes:
         stopped: Any thread may set this event to abort the running call with CompactionStoppedError.
         sources: The logs that are being compacted.
-        pieces: Has the logs that get holes without a scan.
     """
 
     def __init__(
@@ -154,6 +153,11 @@ class DirectoryCollector:
         """Return whether holes are worth trying in a closed log if it has this usage."""
         assert self._puncher is not None
         return self._puncher.is_worthwhile(log_id, usage)
+
+    def needs_scan(self, log_id: int, usage: LogUsage) -> bool:
+        """Return whether holes in a closed log would need a read of it, or have begun (any thread)."""
+        assert self._puncher is not None
+        return log_id in self._punched_ids or self._puncher.needs_scan(log_id, usage)
 
     def punch(self, log_id: int) -> Steps[int]:
         """Punch holes into one of `compactable_logs`, and return their size. Raises as `compact`.

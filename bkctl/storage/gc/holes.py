@@ -84,11 +84,18 @@ class HolePuncher:
         self._separate_index = separate_index
         self._is_supported: bool | None = None  # by the file system; unknown before the first attempt
         self._left_bytes: dict[int, float] = {}  # the garbage that the last attempt has left in each log
+        self._log_ids: set[int] = set()  # at the last `forget_deleted`
 
     def forget_deleted(self) -> None:
         """Drop what is known about the logs that no longer exist."""
-        for log_id in self._left_bytes.keys() - self._usage.logs.keys():
-            del self._left_bytes[log_id]
+        before, self._log_ids = self._log_ids, set(self._usage.logs)
+        for log_id in before - self._log_ids:
+            self._left_bytes.pop(log_id, None)
+            self._tables.drop(log_id)
+
+    def needs_scan(self, log_id: int, usage: LogUsage) -> bool:
+        """Return whether `punch` would read an intact log (any thread)."""
+        return not self._tables.knows(log_id, trusts_flushes=not _has_duplicates(usage))
 
     def is_worthwhile(self, log_id: int, usage: LogUsage) -> bool:
         """Return whether a log with this usage has enough garbage that no attempt has seen.
@@ -130,7 +137,7 @@ class HolePuncher:
         return size_bytes
 
     def _punch(self, log_id: int, fd: int, usage: LogUsage) -> Steps[None]:
-        fs, pieces = self._fs, self._tables.take(log_id)  # which is lost unless this call succeeds
+        fs = self._fs
         if fs.link_count(fd) != 1:
             return
         read = partial(read_log, fs, fd)
@@ -147,8 +154,11 @@ class HolePuncher:
             return
         if self._unindexed.keep_for(log_id, (i for i in mapped if not self._storage.is_stored(i))):
             return
-        repeats, has_duplicates = False, was_journal or usage.superseded_bytes >= layout.HOLE_BYTES_MIN
-        if pieces is None or header.map_checksum is None or (has_duplicates and not header.hole_bytes):
+        repeats, has_duplicates = False, was_journal or _has_duplicates(usage)
+        pieces = self._tables.get(
+            log_id, trusts_flushes=not has_duplicates and header.map_checksum is not None
+        )
+        if pieces is None:
             lookups = self._lookups(log_id, uses_index=has_duplicates)
             meter = StepMeter(self._compactor.step_bytes, self._check)
             check = yield from self._compactor.examine(log_id, lookups, partial(_take, finder, meter))
@@ -164,12 +174,14 @@ class HolePuncher:
             hole_bytes = max(0, header.hole_bytes - known_bytes) + layout.filler_bytes(pieces)
             announcement = fmt.pack_holes(checksum, min(hole_bytes, header.ledgers_map_offset))
             yield from self._settle_index()
+            self._tables.drop(log_id)
             with self._reporting_corruption(log_id):
                 if not (yield from self._replace(fd, announcement, fillers)):
                     return
         if layout.large_live_bytes(pieces, self._hole_bytes_min) >= _LARGE_SHARE_MIN * usage.live_bytes:
             self._tables.keep(log_id, pieces)
         else:
+            self._tables.drop(log_id)
             self._left_bytes[log_id] = math.inf
 
     def _lacks_holes(self, fd: int, pieces: Pieces) -> bool:
@@ -255,6 +267,10 @@ class HolePuncher:
             if meter.add(max(_SCATTERED_COST_BYTES, filler.new_bytes)):  # syncs stall while space is freed
                 yield Copied()
         return True
+
+
+def _has_duplicates(usage: LogUsage) -> bool:
+    return usage.superseded_bytes >= layout.HOLE_BYTES_MIN
 
 
 def _take(

@@ -22,6 +22,7 @@ BLOCK_BYTES = 4096
 HOLE_BYTES_MIN = 32 << 10  # a hole costs two scattered writes
 _SLOW_HOLE_BYTES_MIN = 192 << 10  # the fragments of smaller ones would use up a cloud volume's IOPS
 _SEEK_S_MIN = 0.006  # holes of any size would slow down a hard disk severalfold
+_PIECE_BYTES_MAX = 1 << 20  # unless it is one record; several must fit into a filler
 DEAD, PUNCHED = -1, -2  # the owners that are no ledgers
 
 PIECE = np.dtype([("start", np.int32), ("end", np.int32), ("owner", np.int64)])
@@ -75,6 +76,7 @@ def pieces_of(starts: NDArray[np.int64], ends: NDArray[np.int64], owners: NDArra
     """
     is_first = np.ones(len(starts) + 1, np.bool_)
     is_first[1:-1] = (owners[1:] != owners[:-1]) | (starts[1:] != ends[:-1])
+    is_first[1:-1] |= ends[1:] // _PIECE_BYTES_MAX != starts[:-1] // _PIECE_BYTES_MAX
     firsts = np.flatnonzero(is_first[:-1])
     is_first[firsts[~holds_head(starts[firsts])] + 1] = True  # so that a filler can start at the next record
     bounds = np.flatnonzero(is_first)
@@ -82,7 +84,7 @@ def pieces_of(starts: NDArray[np.int64], ends: NDArray[np.int64], owners: NDArra
     pieces["start"], pieces["end"] = starts[bounds[:-1]], ends[bounds[1:] - 1]
     pieces["owner"] = owners[bounds[:-1]]
     if len(pieces) > 2 + (ends[-1] - starts[0]) // BLOCK_BYTES:
-        return pieces[pieces["end"] - pieces["start"] >= BLOCK_BYTES]
+        pieces = pieces[pieces["end"] - pieces["start"] >= BLOCK_BYTES]
     return pieces
 
 

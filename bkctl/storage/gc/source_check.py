@@ -8,7 +8,7 @@ the log may be lost, the check runs in reverse: it reads from the index which en
 A scan skips records with a negative id, and a wrong size field can hide the following entries, so the scan
 must also find every byte that the ledgers map accounts for. If it does not, the map cannot be trusted either,
 and the index is searched for the entries of every ledger. A log with holes lacks bytes of its map, which was
-confirmed before the first hole, so the index is searched only for the stored ledgers that lack some.
+known to be right before the first hole, so the index is searched only for the stored ledgers that lack some.
 """
 
 from array import array

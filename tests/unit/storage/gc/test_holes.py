@@ -103,7 +103,7 @@ def log(tmp_path, request, is_scanned):
     with patch.object(DeviceModel, "note_sync"):  # the device stays a fast one, however slow this machine is
         log = Log(tmp_path, getattr(request, "param", DigestType.CRC32C))
         if is_scanned:
-            log.collector.pieces.take(0)
+            log.collector.pieces.drop(0)
         yield log
         log.close()
 
@@ -149,6 +149,21 @@ def test_only_a_log_whose_pieces_are_unknown_is_read(log, is_scanned):
     with patch.object(holes, "batches_of", side_effect=holes.batches_of) as scans:
         assert log.punch() >= FREED_BYTES
     assert scans.call_count == is_scanned
+
+
+@patch.object(DeviceModel, "note_sync", lambda *_, **__: None)
+def test_a_flush_of_more_than_a_filler_from_one_ledger_gets_holes(tmp_path):
+    large = Disk(tmp_path, log_bytes=16 << 20, cache_bytes=16 << 20)
+    large.add(1, 0)
+    large.add(2, *range(6000))
+    large.flush()
+    large.directory.closed_log_ids(ending=[0])
+    large.delete(2)
+    large.refresh()
+    total_bytes, _ = large.usage(0)
+    with patch.object(holes, "batches_of", side_effect=AssertionError):
+        assert punch_all(large.collector) > 0.99 * total_bytes > fmt.HOLE_FILLER_BYTES_MAX
+    large.close()
 
 
 def test_a_log_of_small_pieces_is_scanned_only_once(log):
