@@ -8,7 +8,7 @@ import asyncio
 import signal
 import subprocess
 import sys
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 
@@ -183,7 +183,9 @@ class Workload:
 
 
 @asynccontextmanager
-async def loaded_bookie(cluster: Cluster, *settings: str, count: int = 2) -> AsyncIterator[Workload]:
+async def loaded_bookie(
+    cluster: Cluster, *settings: str, count: int = 2, program: Sequence[str] = ()
+) -> AsyncIterator[Workload]:
     """Yield a bookie with flushed and unflushed entries. Afterwards, thaw its disks and verify them all.
 
     Its directories `journal`, `ledgers` and `index` hold the ledgers with even ids, and `journal-2`,
@@ -196,6 +198,7 @@ async def loaded_bookie(cluster: Cluster, *settings: str, count: int = 2) -> Asy
     bookie = cluster.add(
         NAME, settings, directory=disks.root, journals=count, ledgers=count, prefix=disks.prefix
     )
+    bookie.program = program or bookie.program
     bookie.start()
     load = Workload(cluster, http)
     await load.connect()
@@ -248,13 +251,10 @@ async def test_a_hung_directory_affects_only_its_own_ledgers(cluster: Cluster, k
 
 
 async def test_a_directory_that_hangs_before_a_hole_affects_only_its_own_ledgers(cluster: Cluster) -> None:
-    async with loaded_bookie(cluster) as load:
-        root = cluster.disks.root
+    root = cluster.disks.root
+    program = [sys.executable, "-c", MARKS_HOLES, str(root / "ledgers/punching")]
+    async with loaded_bookie(cluster, program=program) as load:
         (root.parent / "ledgers.link").unlink()
-        assert await asyncio.to_thread(load.bookie.stop) == 0
-        load.bookie.program = [sys.executable, "-c", MARKS_HOLES, str(root / "ledgers/punching")]
-        load.bookie.start(wait=False)
-        await load.reconnect()
         cluster.disks.hang("ledgers", "punching")
         await load.work("compaction")
         await load.wait_until_blocked()
