@@ -250,7 +250,7 @@ class GroupQueue[Append: tuple[Sequence[_Buffer], int, object, bool, object]]:
         It returns the number of groups, the size of their appends, and the end of the last one.
         """
 
-def write_synced(fd: int, buffers: list[_Buffer], offset: int, syncs: bool, /) -> tuple[int, int]:
+def write_sliced(fd: int, buffers: list[_Buffer], offset: int, syncs: bool, /) -> tuple[int, int]:
     """Write the buffers and optionally sync the file, without the GIL.
 
     Returns:

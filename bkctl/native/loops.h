@@ -351,7 +351,7 @@ PyObject *read_parts(PyObject *module, PyObject *wanted);
 PyObject *receive_adds(PyObject *module, PyObject *arguments);
 PyObject *receive_buffer(PyObject *module, PyObject *arguments);
 PyObject *respond_to_adds(PyObject *module, PyObject *arguments);
-PyObject *write_synced(PyObject *module, PyObject *arguments);
+PyObject *write_sliced(PyObject *module, PyObject *arguments);
 #endif
 
 #endif

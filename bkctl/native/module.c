@@ -57,7 +57,7 @@ static PyMethodDef methods[] = {
     {"receive_adds", receive_adds, METH_VARARGS, NULL},
     {"receive_buffer", receive_buffer, METH_VARARGS, NULL},
     {"respond_to_adds", respond_to_adds, METH_VARARGS, NULL},
-    {"write_synced", write_synced, METH_VARARGS, NULL},
+    {"write_sliced", write_sliced, METH_VARARGS, NULL},
 #endif
     {NULL, NULL, 0, NULL},
 };

@@ -40,10 +40,10 @@ _NO_SUCH_CALL = frozenset((errno.ENOSYS, errno.EOPNOTSUPP, errno.ENOTSUP))
 _NOT_SUPPORTED = _NO_SUCH_CALL | {errno.ENOTTY, errno.EINVAL}
 
 _read_parts = extension.read_parts
-_write_synced = extension.write_synced
+_write_sliced = extension.write_sliced
 
 _ZEROS = bytes(1 << 20)
-STREAMED_BYTES = 1 << 20  # two slices of native/write_synced.c
+SLICED_BYTES = 1 << 20  # two slices of native/write_sliced.c
 _BUFFERS_PER_CALL = min(os.sysconf("SC_IOV_MAX"), 1024)
 
 # Syncs stall while their disk frees space, for up to 1.5 s with a 2 GiB file. Freeing consecutive 64 MiB
@@ -89,11 +89,11 @@ class Fs(Protocol):
     def write_all(self, fd: int, buffers: Sequence[Buffer], offset: int) -> None:
         """Write `buffers` consecutively, starting at `offset`. Memoryviews must have the byte format."""
 
-    def write_streamed(self, fd: int, buffers: list[Buffer], offset: int) -> None:
-        """Call `write_all`. Above STREAMED_BYTES, the device may store one part while the next is copied."""
+    def write_sliced(self, fd: int, buffers: list[Buffer], offset: int) -> None:
+        """Call `write_all`. Above SLICED_BYTES, the device may store one part while the next is copied."""
 
     def write_synced(self, fd: int, buffers: list[Buffer], offset: int) -> int:
-        """Call `write_streamed` and `fdatasync`, and return the `time.monotonic_ns()` between the two.
+        """Call `write_sliced` and `fdatasync`, and return the `time.monotonic_ns()` between the two.
 
         Raises OSError if the write failed, and SyncFailedError if only the sync failed.
         """
@@ -246,7 +246,7 @@ class OsFs:
                 self.write(fd, memoryview(b"".join(chunk))[written:], offset + written)
             offset += size_bytes
 
-    def write_streamed(self, fd: int, buffers: list[Buffer], offset: int) -> None:
+    def write_sliced(self, fd: int, buffers: list[Buffer], offset: int) -> None:
         self.write_all(fd, buffers, offset)
 
     def write_synced(self, fd: int, buffers: list[Buffer], offset: int) -> int:
@@ -405,16 +405,16 @@ class NativeFs(OsFs):
             for found in _read_parts(parts)
         ]
 
-    def write_streamed(self, fd: int, buffers: list[Buffer], offset: int) -> None:
-        if _write_synced is None:
+    def write_sliced(self, fd: int, buffers: list[Buffer], offset: int) -> None:
+        if _write_sliced is None:
             self.write_all(fd, buffers, offset)
         else:
-            _write_synced(fd, buffers, offset, False)
+            _write_sliced(fd, buffers, offset, False)
 
     def write_synced(self, fd: int, buffers: list[Buffer], offset: int) -> int:
-        if _write_synced is None:
+        if _write_sliced is None:
             return super().write_synced(fd, buffers, offset)
-        written_ns, failure = _write_synced(fd, buffers, offset, True)
+        written_ns, failure = _write_sliced(fd, buffers, offset, True)
         if failure:
             raise SyncFailedError(OSError(failure, os.strerror(failure)))
         return written_ns

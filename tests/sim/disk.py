@@ -248,7 +248,7 @@ class SimFs:
     def write_all(self, fd: int, buffers: Sequence[Buffer], offset: int) -> None:
         self.write(fd, b"".join(bytes(buffer) for buffer in buffers), offset)
 
-    def write_streamed(self, fd: int, buffers: list[Buffer], offset: int) -> None:
+    def write_sliced(self, fd: int, buffers: list[Buffer], offset: int) -> None:
         self.write_all(fd, buffers, offset)
 
     def write_synced(self, fd: int, buffers: list[Buffer], offset: int) -> int:

@@ -70,7 +70,7 @@ class FlushIo:
         return self._copy_limit.piece_bytes_min(self._scheduler.model, time.monotonic())
 
     @property
-    def streams(self) -> bool:
+    def slices_steps(self) -> bool:
         """Whether a step's write overlaps its transfer, and counts towards it.
 
         On a fast device that would gain little, and the measurement would be that of the CPU.

@@ -397,7 +397,7 @@ class VolumeFs:
     def write_all(self, fd: int, buffers: Sequence[Buffer], offset: int) -> None:
         self._write(fd, offset, b"".join(buffers))
 
-    def write_streamed(self, fd: int, buffers: list[Buffer], offset: int) -> None:
+    def write_sliced(self, fd: int, buffers: list[Buffer], offset: int) -> None:
         self.write_all(fd, buffers, offset)
 
     def write_synced(self, fd: int, buffers: list[Buffer], offset: int) -> int:

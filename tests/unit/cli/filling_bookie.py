@@ -154,7 +154,7 @@ class FillingBookie:
 
             return call
 
-        for name in ("write", "write_all", "write_streamed", "write_synced", "allocate"):
+        for name in ("write", "write_all", "write_sliced", "write_synced", "allocate"):
             self.stack.enter_context(patch.object(self.fs, name, guarded(getattr(self.fs, name))))
 
 

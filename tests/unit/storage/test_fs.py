@@ -191,7 +191,7 @@ def test_a_group_is_written_and_synced_in_one_step(kind: type[OsFs], tmp_path: P
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("method", ["write_streamed", "write_synced"])
+@pytest.mark.parametrize("method", ["write_sliced", "write_synced"])
 @pytest.mark.parametrize(
     "sizes", [[], [0], [3 << 20], [1 << 19] * 5, [700] * 4000, [1 << 20, 0, 1], [0] * 2000 + [9, 2 << 20, 0]]
 )

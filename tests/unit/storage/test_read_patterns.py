@@ -146,7 +146,7 @@ def test_growth_evicts_no_entry(growing: Reader) -> None:
     assert growing.count_misses(early) < 30  # a full set of the hash table loses its oldest entry
 
 
-def test_a_cache_that_has_streamed_still_grows(growing: Reader) -> None:
+def test_a_cache_that_has_sliced_still_grows(growing: Reader) -> None:
     growing.count_misses(in_turns(range(3000, ENTRIES), 2, 100))
     growing.count_misses(at_random(3000, 30_000), depth=16)
     assert growing.count_misses(at_random(3000, 3000, seed=1), depth=16) < 30

@@ -60,14 +60,14 @@ int write_parts(int fd, struct iovec *parts, int count, off_t offset)
 }
 
 /* Releases the GIL from the start of the write to the end of the sync. */
-PyObject *write_synced(PyObject *module, PyObject *arguments)
+PyObject *write_sliced(PyObject *module, PyObject *arguments)
 {
     (void)module;
     PyObject *buffers, *result = NULL;
     long long offset;
     int fd, syncs, failed = 0, sync_failed = 0;
     Py_ssize_t held = 0;
-    if (!PyArg_ParseTuple(arguments, "iO!Lp:write_synced", &fd, &PyList_Type, &buffers, &offset, &syncs))
+    if (!PyArg_ParseTuple(arguments, "iO!Lp:write_sliced", &fd, &PyList_Type, &buffers, &offset, &syncs))
         return NULL;
     Py_ssize_t count = PyList_Size(buffers);
     Py_buffer *views = PyMem_Malloc(((size_t)count + 1) * sizeof *views);
