@@ -3,7 +3,8 @@
 Between two intervals the adds wait in the kernel's socket buffers, and nothing wakes the bookie for them.
 `CoalescingPolicy` decides when to do this. A *mixed* connection, which also sends other requests or bulk
 data, stays with the event loop. Its adds are processed on arrival, and the journal's appends are held until
-the interval ends. That still saves syncs, which matters on a volume with a limit of IOPS.
+the interval ends. That saves syncs only if they are shorter than the interval. Otherwise, mixed connections
+alone are not coalesced, because that takes their adds off the compiled path.
 
 Invariants:
 
@@ -75,6 +76,8 @@ class AddCoalescer:
         self._policy = CoalescingPolicy()
         self._statistics = bookie.statistics
         self._interval_began_s = 0.0
+        self._stopped_s, self._stopped_groups = 0.0, 0  # the time and the group commits at the last `_stop`
+        self._saves_syncs = True
         self._mixed_adds = 0  # received from mixed connections in this interval
         self._polled: dict[int, CoalescedPeer] = {}  # by file descriptor
         self._poll = select.poll()
@@ -97,6 +100,8 @@ class AddCoalescer:
             if not self._policy.should_start(now_s, bookie.received_adds, reads + 1, overlapping):
                 return
             self._statistics.coalescing, self._interval_began_s = True, now_s
+            intervals = (now_s - self._stopped_s) / self._interval_s
+            self._saves_syncs = bookie.count_groups() - self._stopped_groups >= intervals
             self._call_later(self._interval_s, self._end_interval)
         if mixed:
             self._mixed_adds += adds
@@ -145,7 +150,8 @@ class AddCoalescer:
             bookie.release_appends()
             statistics.coalescing_wait_ns = 0
             statistics.coalesced_adds += bookie.received_adds - adds_before
-            if self._policy.should_continue(now_s, bookie.received_adds):
+            is_useful = self._polled or self._saves_syncs
+            if is_useful and self._policy.should_continue(now_s, bookie.received_adds):
                 self._call_later(self._interval_s, self._end_interval)
                 if mixed_adds:
                     bookie.hold_appends()
@@ -154,6 +160,7 @@ class AddCoalescer:
 
     def _stop(self) -> None:
         self._statistics.coalescing = False
+        self._stopped_s, self._stopped_groups = self._now_s(), self._bookie.count_groups()
         for peer in list(self._polled.values()):
             self.return_to_loop(peer)
 

@@ -277,6 +277,25 @@ def test_a_bulk_writer_returns_to_the_event_loop_briefly_and_its_adds_still_shar
     runner.run(scenario())
 
 
+@pytest.mark.parametrize(("intervals", "is_held"), [(2, True), (20, False)], ids=["fast syncs", "slow syncs"])
+def test_a_mixed_connection_is_coalesced_only_if_that_saves_syncs(tmp_path, runner, intervals, is_held):
+    async def scenario():
+        async with coalescing(tmp_path) as control:
+            wire, bookie = await control.mixed_writer(7), control.server.bookie
+            control.wanted, control.now_s = False, 1e6
+            await control.end_interval(0)
+            for entry_id in range(1, 6):
+                assert (await wire.ask(add(7, entry_id))).rc == 0
+            control.wanted, control.now_s = True, control.now_s + 3600 * intervals
+            await wire.ask(read(7, 0))
+            assert (await wire.ask(add(8, 0))).rc == 0
+            assert bookie.statistics.coalescing
+            await control.end_interval(0)
+            assert bookie.holds_appends == bookie.statistics.coalescing == is_held
+
+    runner.run(scenario())
+
+
 def test_a_paused_connection_is_not_read_at_the_end_of_an_interval(
     tmp_path: Path, runner: asyncio.Runner
 ) -> None:
