@@ -48,7 +48,7 @@ class MemoryBudget:
         disk_reads_bytes: The reads that wait for a disk, and the buffers of those that run.
         tls_bytes: The state and the buffers of encrypted connections.
         sockets_bytes: Requests and responses in the kernel, which cgroup v2 charges to the container.
-        background_bytes: The steps of flushes, compactions, scrubs and repairs.
+        background_bytes: The steps of flushes, compactions, scrubs and repairs, and the pieces for holes.
         replication_bytes: The entries that embedded autorecovery copies.
     """
 

@@ -156,7 +156,7 @@ def new_listener(
 
 
 def _background_bytes(context: BookieContext) -> int:
-    """Return each directory's memory for background work: half for compactions, and a quarter for scrubs."""
+    """Return each directory's memory for background work: half for the GC, and a quarter for scrubs."""
     return context.budget.background_bytes // len(context.settings.ledger_directories)
 
 
@@ -180,7 +180,7 @@ def new_collector(
         shared_fs=context.threads.fs,
         labels=labels,
         spawn=context.tasks.spawn,
-        sort_bytes_max=_background_bytes(context) // 2,
+        memory_bytes=_background_bytes(context) // 2,
         bookie_id=context.bookie_id,
     )
 

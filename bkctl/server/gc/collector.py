@@ -69,13 +69,13 @@ class GarbageCollector:
         shared_fs: Fs,
         labels: VolumeLabels,
         spawn: Spawn,
-        sort_bytes_max: int,
+        memory_bytes: int,
         bookie_id: str,
     ) -> None:
         """`open_metadata` opens an entry log metadata cache, given a ledger directory and its index.
 
         `shared_fs` is for work that spans directories, and does not wait for one that is offline.
-        `sort_bytes_max` is the memory in which each directory's compaction may sort entries.
+        `memory_bytes` is what each directory may use to sort entries and to remember pieces for holes.
         """
         policy, counters = GcPolicy.of(settings), GcCounters()
         self.on_freed: list[Callable[[], None]] = []
@@ -95,7 +95,7 @@ class GarbageCollector:
         )
         self._request = asyncio.Lock()
         self._reclaimable: Sequence[Reclaimable] | None = None
-        self._directories = directories = Directories(shared, settings, fs, open_metadata, sort_bytes_max)
+        self._directories = directories = Directories(shared, settings, fs, open_metadata, memory_bytes)
         self._grace = GraceKeeper(shared, directories.workers, self._delete_expired, self._hand_off_expired)
         self._deleted = DeletedSearch(shared, directories, self._grace, self._forget_reclaimable)
         self._moved = MovedSearch(shared, directories, self._grace, self._request.locked)

@@ -16,6 +16,7 @@ from bkctl.storage.fs import Fs
 from bkctl.storage.gc.compaction import Limits
 from bkctl.storage.gc.directory import DirectoryCollector
 from bkctl.storage.gc.log_usage import EntryLogMetadataStore
+from bkctl.storage.gc.piece_tables import TABLES_BYTES_MAX
 
 
 class Directories:
@@ -34,12 +35,15 @@ class Directories:
         settings: BookieSettings,
         fs: Fs,
         open_metadata: Callable[[Path, Path], EntryLogMetadataStore],
-        sort_bytes_max: int,
+        memory_bytes: int,
     ) -> None:
         self._shared = shared
         self._fs = fs
         self._open_metadata = open_metadata
-        self._limits = Limits(planner.step_bytes_max(shared.policy), sort_bytes_max)
+        tables_bytes = min(memory_bytes // 4, TABLES_BYTES_MAX)
+        self._limits = Limits(
+            planner.step_bytes_max(shared.policy), memory_bytes - tables_bytes, tables_bytes
+        )
         indexes = settings.index_directories or settings.ledger_directories
         self.paths = [*zip(settings.ledger_directories, indexes, strict=True)]
         self.schedules = [Schedule() for _ in self.paths]

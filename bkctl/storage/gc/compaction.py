@@ -72,6 +72,7 @@ from bkctl.storage.gc.log_usage import (
     trusted_ledgers_map,
 )
 from bkctl.storage.gc.output_log import OutputLog, Placed, drop_behind
+from bkctl.storage.gc.piece_tables import TABLES_BYTES_MAX
 from bkctl.storage.gc.records import BATCH_BYTES, ENTRY_COST_BYTES, Records
 from bkctl.storage.gc.sort_buffer import sort_bytes
 from bkctl.storage.gc.source_check import SourceCheck, accounts_for, detect_digest, find_stray_entry
@@ -103,10 +104,11 @@ _COMPACTING = re.compile(r"[0-9a-f]{1,8}\.log\.compacting")
 
 @dataclass(slots=True)
 class Limits:
-    """The bounds of a compaction's steps, and of its memory for sorting; see `sort_buffer`."""
+    """The bounds of a compaction's steps, and of the memory of `sort_buffer` and `piece_tables`."""
 
     step_bytes_max: int = STEP_BYTES_MAX
     sort_bytes_max: int = 0
+    tables_bytes_max: int = TABLES_BYTES_MAX
 
 
 @dataclass(slots=True)

@@ -64,7 +64,7 @@ class DirectoryCollector:
         self.stopped = threading.Event()
         self.sources: Sequence[int] = ()
         self.unindexed = UnindexedRecords(storage, fs, is_cleared)
-        self.pieces = PieceTables()
+        self.pieces = PieceTables(self.limits.tables_bytes_max)
         storage.flusher.on_copied = self.pieces.add_copies
         self._fs = fs
         self._open_metadata = open_metadata

@@ -10,7 +10,7 @@ from bkctl.formats import entry_log as fmt
 from bkctl.storage.gc.pieces import PIECE, Pieces, pieces_of
 from bkctl.storage.index.keys import Keys
 
-_BYTES_MAX = 4 << 20  # the pieces of about 30 GiB of logs, or more if few ledgers are active
+TABLES_BYTES_MAX = 4 << 20  # the pieces of about 30 GiB of logs, or more if few ledgers are active
 _TABLE_BYTES = 256  # besides its pieces
 
 
@@ -25,7 +25,7 @@ class PieceTables:
     A table starts with its log. After a failed flush, it may lack the last records, which then get no hole.
     """
 
-    def __init__(self, bytes_max: int = _BYTES_MAX) -> None:
+    def __init__(self, bytes_max: int) -> None:
         self._tables: dict[int, _Table] = {}  # by log id, the least recently changed first
         self._free_bytes = bytes_max
         self._lock = threading.RLock()

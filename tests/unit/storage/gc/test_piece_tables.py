@@ -27,7 +27,7 @@ def rows(tables, log_id):
 
 
 def test_a_flush_continues_one_log_and_begins_another():
-    tables = PieceTables()
+    tables = PieceTables(1 << 20)
     add(tables, (1, 7, 0), (1, 7, 1), (2, 7, 2))
     add(tables)
     add(tables, (2, 7, 3), (3, 7, 4), (3, 8, 0), (4, 8, 1))
