@@ -13,6 +13,7 @@ from pathlib import Path
 import psutil
 import pytest
 
+from bkctl.storage.fs import NativeFs, open_file
 from tests.support.block_device import FILE_SYSTEMS, block_device, remove_loop_device
 from tests.support.disks import HDD, UNLIMITED, Speed
 from tests.support.polling import eventually
@@ -46,6 +47,16 @@ def test_writes_and_cold_reads_take_the_time_of_their_bytes(tmp_path, file_syste
     assert min(took_s, counts.busy_ns / 1e9) >= 2 * len(data) / 20e6
     assert counts.flushes >= 1
     assert not path.parent.exists()
+
+
+@pytest.mark.parametrize("file_system", FILE_SYSTEMS)
+def test_the_slices_of_a_large_write_reach_the_device_without_a_sync(tmp_path, file_system):
+    with block_device(tmp_path / "mount", UNLIMITED, DEVICE_MIB, file_system) as device:
+        before, fs = device.counts, NativeFs()
+        with open_file(fs, device.mount / "file", os.O_RDWR | os.O_CREAT) as fd:
+            fs.write_sliced(fd, [bytes(4 * MIB)], 0)
+        # The kernel would write them by itself after 30 s.
+        eventually(lambda: device.counts.since(before).written_bytes >= 3 * MIB, "the write-back", 20)
 
 
 @pytest.mark.parametrize("file_system", FILE_SYSTEMS)

@@ -12,7 +12,7 @@ import pytest
 
 from bkctl.formats import entry_log as fmt
 from bkctl.storage.fs import suppress_errno
-from bkctl.storage.gc import pieces
+from bkctl.storage.gc import holes, pieces
 from bkctl.storage.gc.directory import DirectoryCollector
 from bkctl.storage.gc.holes import HolePuncher
 from bkctl.storage.sparse import punched_bytes
@@ -151,7 +151,9 @@ def lose_power_everywhere(layout, *, scans=True):
         node.disk.operation = lambda *_: None
         node.delete(ledger_id)
         run_to_end(collector.refresh(collector.storage.closed_log_ids(ending=[*range(9)])))
-        points += crash_points(node, lambda: punch(collector))
+        with patch.object(holes, "batches_of", side_effect=holes.batches_of) as scan:
+            points += crash_points(node, lambda: punch(collector))
+        assert scans or not scan.called
     seen = []
     for point in points:
         for image in torn_images(point):

@@ -3,6 +3,7 @@
 import errno
 import os
 import random
+import resource
 import time
 from collections.abc import Sequence
 from pathlib import Path
@@ -201,6 +202,19 @@ def test_a_write_in_slices_has_every_byte_in_its_place(method, sizes, tmp_path):
         with open_file(fs, path := tmp_path / str(offset), os.O_RDWR | os.O_CREAT) as fd:
             getattr(fs, method)(fd, buffers, offset)
         assert path.read_bytes()[offset:] == b"".join(buffers)
+
+
+@pytest.mark.parametrize("method", ["write_sliced", "write_synced"])
+def test_an_error_in_a_later_slice_fails_the_write(method, tmp_path):
+    limits, offset = resource.getrlimit(resource.RLIMIT_FSIZE), 1 << 30  # beyond pytest's own files
+    with (tmp_path / "file").open("w+b") as file:
+        resource.setrlimit(resource.RLIMIT_FSIZE, (offset + (1 << 20), limits[1]))
+        try:
+            with pytest.raises(OSError, match="File too large"):
+                getattr(NativeFs(), method)(file.fileno(), [b"x" * (3 << 20)], offset)
+        finally:
+            resource.setrlimit(resource.RLIMIT_FSIZE, limits)
+        assert os.pread(file.fileno(), 3 << 20, offset) == b"x" * (1 << 20)
 
 
 @pytest.mark.parametrize("kind", [OsFs, NativeFs])

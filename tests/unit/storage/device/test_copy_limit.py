@@ -2,6 +2,7 @@
 
 import pytest
 
+from bkctl.storage.device.copy_limit import CopyLimit
 from bkctl.storage.device.scheduler import IoClass
 from tests.support.disks import CLOUD, HDD, Speed
 from tests.unit.storage.device.world import World
@@ -41,6 +42,16 @@ def test_a_higher_load_is_written_once_and_does_not_wait(shared):
     world = last(shared(CLOUD, 16 * KIB, (100, 30), (100, 60)))
     assert world.shares[IoClass.FLUSH] < 0.05
     assert world.worst["cache wait"] == 0
+
+
+def test_the_first_flush_of_a_burst_is_written_once(shared):
+    model, limit = last(shared(CLOUD, 16 * KIB, (5, 10))).io.model, CopyLimit()
+    for now_s in range(0, 40, 10):
+        limit.note_adds(10_000_000, 10)
+        limit.note_flush(10_000_000, 0, 0.1, now_s)
+    assert limit.piece_bytes_min(model, 40) is None
+    limit.note_adds(10_000_000, 0.1)
+    assert limit.piece_bytes_min(model, 40) <= 16 * KIB
 
 
 def test_copies_resume_when_the_load_falls(shared):

@@ -23,7 +23,11 @@ class TimedFs(OsFs):
 
     def __init__(self, loop, speed, writes_back):
         self.loop, self.speed, self.writes_back = loop, speed, writes_back
-        self.steps, self.syncs_s, self._sent_bytes = [], [], 0
+        self.steps, self.syncs_s, self._sent_bytes, self.sliced_bytes = [], [], 0, 0
+
+    def write_sliced(self, fd, buffers, offset):
+        self.sliced_bytes += sum(map(len, buffers))
+        super().write_sliced(fd, buffers, offset)
 
     def write_back(self, fd):
         self.steps.append(self.size(fd) - sum(self.steps))
@@ -86,6 +90,13 @@ def test_a_disk_without_a_journal_gets_large_steps_in_its_first_flush(flush, spe
 
 def test_a_slow_disk_gets_large_steps_even_if_its_syncs_look_cheap(flush):
     assert max(flush(Speed(10_000, 150), 20, size=16 * MIB, shares_journal=False).steps) >= 8 * MIB
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("speed", "is_sliced"), [(HDD, True), (SSD, False)], ids=["hdd", "ssd"])
+def test_only_a_slow_disk_gets_its_steps_in_slices(flush, speed, is_sliced):
+    disk = flush(speed, 20, size=32 * MIB, shares_journal=False)
+    assert (disk.sliced_bytes > 16 * MIB) == is_sliced
 
 
 @pytest.mark.slow

@@ -142,6 +142,8 @@ def test_a_further_deletion_needs_no_scan_and_its_holes_absorb_their_neighbours(
     log.delete(1, 4)
     log.refresh()
     assert delete_dead(log.collector) == [pytest.approx(4 * 59 * KIB, abs=20 * KIB)]
+    log.refresh()
+    assert not log.collector.pieces.knows(0, trusts_flushes=True)
 
 
 def test_only_a_log_whose_pieces_are_unknown_is_read(log, is_scanned):
@@ -149,6 +151,19 @@ def test_only_a_log_whose_pieces_are_unknown_is_read(log, is_scanned):
     with patch.object(holes, "batches_of", side_effect=holes.batches_of) as scans:
         assert log.punch() >= FREED_BYTES
     assert scans.call_count == is_scanned
+
+
+@pytest.mark.parametrize("deleted", [(1,), (2, 3), (2, 4)])
+@patch.object(DeviceModel, "note_sync", lambda *_, **__: None)
+def test_a_log_gets_the_same_holes_with_and_without_a_scan(tmp_path, deleted):
+    """The interop tests show Apache BookKeeper only the holes of a scan."""
+    noted, scanned = Log(tmp_path / "noted"), Log(tmp_path / "scanned")
+    scanned.collector.pieces.drop(0)
+    for each in (noted, scanned):
+        each.delete(*deleted)
+        assert each.punch() >= FREED_BYTES
+        each.close()
+    assert noted.path.read_bytes() == scanned.path.read_bytes()
 
 
 @patch.object(DeviceModel, "note_sync", lambda *_, **__: None)
