@@ -26,9 +26,10 @@ from pathlib import Path
 from bkctl.runtime.paths import path_exists
 from bkctl.storage.fs import NO_SPACE, Buffer, Fs
 
-# With twice as much, a group on a cloud volume would wait 8 ms for zeros. With half as much, more than 1% of
-# the groups of 4 KiB would carry them, and determine the p99 latency.
-STEP_BYTES = 512 << 10
+# About 1% of the adds wait for zeros even with large steps, so a step determines the p99 latency. The zeros
+# are therefore written in short steps if these still serve many groups.
+STEP_BYTES, SHORT_STEP_BYTES = 512 << 10, 128 << 10
+_STEP_GROUPS_MIN = 16
 
 # Zeros double the written bytes, which is a net loss for larger groups. As groups grow with the load and with
 # the delays of a device, this also keeps zeros from a volume whose bandwidth is needed.
@@ -104,7 +105,9 @@ class DirectWriter:
         self.buffer[start:] = b"".join(parts)
         zeros_bytes = 0
         if end > self.prepared:
-            self.prepared = min(end + -end % STEP_BYTES, reserved - reserved % self._sector_bytes)
+            is_short = _STEP_GROUPS_MIN * self._mean_bytes <= SHORT_STEP_BYTES
+            step_bytes = SHORT_STEP_BYTES if is_short else STEP_BYTES
+            self.prepared = min(end + -end % step_bytes, reserved - reserved % self._sector_bytes)
             zeros_bytes = self.prepared - end
         began_ns = time.monotonic_ns()
         try:

@@ -10,7 +10,7 @@ import pytest
 
 from bkctl.formats.small_files import ZERO_MARK
 from bkctl.storage.journal.channel import JournalChannel
-from bkctl.storage.journal.direct import STEP_BYTES, find_sector_bytes
+from bkctl.storage.journal.direct import SHORT_STEP_BYTES, STEP_BYTES, find_sector_bytes
 from bkctl.storage.journal.files import replay
 from bkctl.storage.journal.settings import JournalSettings
 from tests.sim.disk import Disk, SimFs
@@ -59,11 +59,19 @@ def kinds(writes):
     return [is_direct for is_direct, _, _ in writes]
 
 
-def test_only_the_group_that_passes_the_prepared_space_carries_zeros():
-    writes = write(WatchedFs(), [40_000] * 16)
+@pytest.mark.parametrize(
+    ("sizes", "ends"),
+    [
+        ([6000] * 24, [SHORT_STEP_BYTES, 2 * SHORT_STEP_BYTES]),
+        ([40_000] * 16, [SHORT_STEP_BYTES, STEP_BYTES, 2 * STEP_BYTES]),
+    ],
+    ids=["small groups", "larger groups"],
+)
+def test_only_the_group_that_passes_the_prepared_space_carries_zeros(sizes, ends):
+    writes = write(WatchedFs(), sizes)
     group_bytes = writes[1][2]
     assert all(kinds(writes))
-    assert [at + size for _, at, size in writes if size != group_bytes] == [STEP_BYTES, 2 * STEP_BYTES]
+    assert [at + size for _, at, size in writes if size != group_bytes] == ends
 
 
 def test_zeros_stay_within_the_reserved_space():
