@@ -100,9 +100,9 @@ class AddCoalescer:
             if not self._policy.should_start(now_s, bookie.received_adds, reads + 1, overlapping):
                 return
             self._statistics.coalescing, self._interval_began_s = True, now_s
+            self._call_later(self._interval_s, self._end_interval)
             intervals = (now_s - self._stopped_s) / self._interval_s
             self._saves_syncs = bookie.count_groups() - self._stopped_groups >= intervals
-            self._call_later(self._interval_s, self._end_interval)
         if mixed:
             self._mixed_adds += adds
         else:
@@ -160,9 +160,9 @@ class AddCoalescer:
 
     def _stop(self) -> None:
         self._statistics.coalescing = False
-        self._stopped_s, self._stopped_groups = self._now_s(), self._bookie.count_groups()
         for peer in list(self._polled.values()):
             self.return_to_loop(peer)
+        self._stopped_s, self._stopped_groups = self._now_s(), self._bookie.count_groups()
 
     def _read(self, fd: int, peer: CoalescedPeer) -> bool:
         """Read the socket once. Return False if its transport must handle an error, its end, or bulk data."""

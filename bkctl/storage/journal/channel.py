@@ -162,7 +162,7 @@ class JournalChannel:
         if missing_bytes <= 0:
             return
         size_bytes = max(self._settings.preallocate_bytes, missing_bytes)
-        if group_bytes <= SMALL_GROUP_BYTES:  # a light load takes only the space that it prepares next
+        if group_bytes <= SMALL_GROUP_BYTES:  # a light load takes only the space of one full step
             size_bytes = min(size_bytes, missing_bytes + -end % STEP_BYTES)
         try:
             self._extend(size_bytes)

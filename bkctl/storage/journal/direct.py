@@ -26,10 +26,9 @@ from pathlib import Path
 from bkctl.runtime.paths import path_exists
 from bkctl.storage.fs import NO_SPACE, Buffer, Fs
 
-# About 1% of the adds wait for zeros even with large steps, so a step determines the p99 latency. The zeros
-# are therefore written in short steps if these still serve many groups.
+# Once groups exceed 2 KiB, about 1% of the adds wait for the zeros of a full step, which then determines the
+# p99 latency. Such groups get short steps, as long as one of these still serves many of them.
 STEP_BYTES, SHORT_STEP_BYTES = 512 << 10, 128 << 10
-_STEP_GROUPS_MIN = 16
 
 # Zeros double the written bytes, which is a net loss for larger groups. As groups grow with the load and with
 # the delays of a device, this also keeps zeros from a volume whose bandwidth is needed.
@@ -105,7 +104,7 @@ class DirectWriter:
         self.buffer[start:] = b"".join(parts)
         zeros_bytes = 0
         if end > self.prepared:
-            is_short = _STEP_GROUPS_MIN * self._mean_bytes <= SHORT_STEP_BYTES
+            is_short = STEP_BYTES / 256 < self._mean_bytes <= SHORT_STEP_BYTES / 16
             step_bytes = SHORT_STEP_BYTES if is_short else STEP_BYTES
             self.prepared = min(end + -end % step_bytes, reserved - reserved % self._sector_bytes)
             zeros_bytes = self.prepared - end

@@ -62,10 +62,11 @@ def kinds(writes):
 @pytest.mark.parametrize(
     ("sizes", "ends"),
     [
-        ([6000] * 24, [SHORT_STEP_BYTES, 2 * SHORT_STEP_BYTES]),
+        ([1000] * 345, [STEP_BYTES, 2 * STEP_BYTES]),
+        ([6000] * 88, [STEP_BYTES, STEP_BYTES + SHORT_STEP_BYTES]),
         ([40_000] * 16, [SHORT_STEP_BYTES, STEP_BYTES, 2 * STEP_BYTES]),
     ],
-    ids=["small groups", "larger groups"],
+    ids=["one small add", "a few", "larger groups"],
 )
 def test_only_the_group_that_passes_the_prepared_space_carries_zeros(sizes, ends):
     writes = write(WatchedFs(), sizes)
