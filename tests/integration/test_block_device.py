@@ -51,12 +51,14 @@ def test_writes_and_cold_reads_take_the_time_of_their_bytes(tmp_path, file_syste
 
 @pytest.mark.parametrize("file_system", FILE_SYSTEMS)
 def test_the_slices_of_a_large_write_reach_the_device_without_a_sync(tmp_path, file_system):
-    with block_device(tmp_path / "mount", UNLIMITED, DEVICE_MIB, file_system) as device:
+    with block_device(tmp_path / "mount", Speed(mb_per_s=20), DEVICE_MIB, file_system) as device:
+        device.sync()
         before, fs = device.counts, NativeFs()
         with open_file(fs, device.mount / "file", os.O_RDWR | os.O_CREAT) as fd:
             fs.write_sliced(fd, [bytes(4 * MIB)], 0)
-        # The kernel would write them by itself after 30 s.
-        eventually(lambda: device.counts.since(before).written_bytes >= 3 * MIB, "the write-back", 20)
+        with open_file(fs, device.path, os.O_RDONLY | os.O_DIRECT) as fd:
+            os.preadv(fd, [mmap.mmap(-1, 4096)], 0)  # it is queued behind them
+        assert device.counts.since(before).written_bytes >= 2 * MIB
 
 
 @pytest.mark.parametrize("file_system", FILE_SYSTEMS)
